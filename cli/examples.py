@@ -175,11 +175,9 @@ EXAMPLES: Mapping[str, str] = {
 
 def example_of(path: str) -> str:
     """Return the example for a command path as typed, or "" if there is none."""
-    command = path.removeprefix("pyswarm ").removeprefix("swarm ")
+    name = path.removeprefix("pyswarm ").removeprefix("swarm ")
     aliases = {"ps": "container ls", "container ps": "container ls", "images": "image ls", "rmi": "image rm"}
     aliases |= {"builder build": "build", "stack up": "stack deploy", "stack down": "stack rm"}
-    command = aliases.get(command, command)
-    keys = (f"{noun}{command}" for noun in ("", "container ", "image "))
-    return next(
-        (EXAMPLES[name] for name in keys if name in EXAMPLES), EXAMPLES.get(command.removeprefix("system "), "")
-    )
+    name = aliases.get(name, name)
+    keys = (f"{noun}{name}" for noun in ("", "container ", "image "))
+    return next((EXAMPLES[key] for key in keys if key in EXAMPLES), EXAMPLES.get(name.removeprefix("system "), ""))

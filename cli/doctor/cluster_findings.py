@@ -107,7 +107,7 @@ def _lookup_findings(probe: ManagerProbe) -> Iterator[Finding]:
         yield Finding("names", "warning", message, "Remove unresponsive name servers from /etc/resolv.conf.")
 
 
-def _tcp_findings(probe: ManagerProbe, failure_level: Level, facts: Facts) -> Iterator[Finding]:
+def _tcp_findings(probe: ManagerProbe, severity: Level, facts: Facts) -> Iterator[Finding]:
     ports_by_reply: dict[Reply, list[int]] = {}
     for port, reply in sorted(probe.tcp.items()):
         ports_by_reply.setdefault(reply, []).append(port)
@@ -117,7 +117,7 @@ def _tcp_findings(probe: ManagerProbe, failure_level: Level, facts: Facts) -> It
             f"Check that {probe.name} is up, and open the port in both hosts' firewalls and in the cloud firewall."
         )
         is_optional = ports == [facts.raft_port] and facts.node.role != "manager"
-        level: Level = "note" if is_optional else failure_level
+        level: Level = "note" if is_optional else severity
         suffix = " (only managers need it)" if is_optional else ""
         if reply is Reply.ANSWERED:
             yield Finding("tcp", "ok", f"{target} can be reached")
@@ -133,7 +133,7 @@ def _tcp_findings(probe: ManagerProbe, failure_level: Level, facts: Facts) -> It
     if probe.speaks_tls is False:
         message = f"the server at tcp {probe.port + 1} of {probe.name} did not complete a manager's TLS handshake"
         yield Finding(
-            "tcp", failure_level, message, "Check the address, and run `ss -ltnp` there to see which program listens."
+            "tcp", severity, message, "Check the address, and run `ss -ltnp` there to see which program listens."
         )
 
 

@@ -126,10 +126,7 @@ class StoredNodeStatus(Struct, frozen=True, kw_only=True):
 
 
 class Node(Struct, frozen=True, kw_only=True):
-    """`role` is "" outside a cluster.
-
-    `daemons` maps each expected daemon to whether it is running; it is None if pyswarmd does not respond.
-    """
+    """`role` is "" outside a cluster. `daemons` says whether each one runs; None if pyswarmd does not respond."""
 
     role: str = ""
     port: int

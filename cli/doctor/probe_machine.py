@@ -41,11 +41,11 @@ def probe_machine(paths: NodePaths) -> Machine:
         is_root=os.geteuid() == 0,
         hostname=socket.gethostname(),
         kernel=kernel,
-        features={**_features(kernel), "seccomp": "\nSeccomp:" in _read_text("/proc/self/status")},
+        features={**_features(kernel), "seccomp": "\nSeccomp:" in _read("/proc/self/status")},
         libraries=None if ldconfig_output is None else frozenset(ldconfig_output.split()),
         controllers=_controllers(mounts),
         disks=_disks(paths, mounts),
-        dns_servers=tuple(parse_nameservers(_read_text("/etc/resolv.conf"))),
+        dns_servers=tuple(parse_nameservers(_read("/etc/resolv.conf"))),
         addresses=tuple(candidate.address for candidate in candidates_of(machine_addresses())),
         programs=_programs(),
         tcp_ports=_ports("tcp", _LISTENING),
@@ -65,8 +65,8 @@ def _mounts() -> list[MountInfo]:
 
 def _features(kernel: str) -> dict[str, bool | None]:
     """Detect kernel features without loading any module."""
-    built_in, loadable = (_read_text(f"/lib/modules/{kernel}/modules.{suffix}") for suffix in ("builtin", "dep"))
-    options = _read_text(f"/boot/config-{kernel}")
+    built_in, loadable = (_read(f"/lib/modules/{kernel}/modules.{suffix}") for suffix in ("builtin", "dep"))
+    options = _read(f"/boot/config-{kernel}")
     with suppress(OSError, EOFError):
         options = options or gzip.decompress(Path("/proc/config.gz").read_bytes()).decode(errors="replace")
 
@@ -89,7 +89,7 @@ def _controllers(mounts: list[MountInfo]) -> frozenset[str]:
     controllers: set[str] = set()
     for mount in mounts:
         if mount.file_system == "cgroup2":
-            controllers.update(_read_text(f"{mount.mount_point}/cgroup.controllers").split())
+            controllers.update(_read(f"{mount.mount_point}/cgroup.controllers").split())
         elif mount.file_system == "cgroup" and os.path.exists(f"{mount.mount_point}/cgroup.procs"):
             controllers.update(mount.super_options)
     return frozenset(controllers)
@@ -124,22 +124,17 @@ def _programs() -> frozenset[str]:
         with suppress(OSError):
             if os.readlink(process / "ns/net") != own_namespace:
                 continue
-        names.add(_read_text(process / "comm").strip())
+        names.add(_read(process / "comm").strip())
     return frozenset(names)
 
 
 def _ports(protocol: str, state: str) -> frozenset[int]:
-    rows = (
-        line.split() for name in (protocol, f"{protocol}6") for line in _read_text(f"/proc/net/{name}").splitlines()[1:]
-    )
+    rows = (line.split() for name in (protocol, f"{protocol}6") for line in _read(f"/proc/net/{name}").splitlines()[1:])
     return frozenset(int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == state)
 
 
 def _default_drop_chains(kernel: str) -> tuple[Chain, ...] | None:
-    if (
-        "/nf_tables.ko" in _read_text(f"/lib/modules/{kernel}/modules.dep")
-        and not Path("/sys/module/nf_tables").exists()
-    ):
+    if "/nf_tables.ko" in _read(f"/lib/modules/{kernel}/modules.dep") and not Path("/sys/module/nf_tables").exists():
         return ()  # there can be no rules, and asking would load the module
     try:
         entries = json.loads(_run_program("nft", "--json", "list", "chains") or "")["nftables"]
@@ -167,7 +162,7 @@ def _starts_at_boot(paths: NodePaths) -> bool | None:
     return any(Path("/etc/systemd/system").glob("*.wants/pyswarmd.service"))
 
 
-def _read_text(path: str | Path) -> str:
+def _read(path: str | Path) -> str:
     """Return "" for a file that is missing or unreadable."""
     try:
         return Path(path).read_text(errors="replace")

@@ -130,14 +130,10 @@ def directory_of(context: str, dockerfile: Path | None = None) -> Directory:
     return Directory(path)
 
 
-def dockerfile_of(context: str, file_name: str) -> tuple[Path, bytes]:
+def dockerfile_of(context: str, file: str) -> tuple[Path, bytes]:
     """Return the path and content of a local Dockerfile. Raises NotFound, OSError."""
-    paths = (
-        [Path(file_name)]
-        if file_name
-        else [Path(context, name) for name in ("Dockerfile", "dockerfile", "Containerfile")]
-    )
+    paths = [Path(file)] if file else [Path(context, name) for name in ("Dockerfile", "dockerfile", "Containerfile")]
     for path in filter(Path.exists, paths):
-        with path.open("rb") as file:
-            return path, file.read(BYTES_MAX + 1)
+        with path.open("rb") as stream:
+            return path, stream.read(BYTES_MAX + 1)
     raise NotFound(f"failed to read dockerfile: {paths[0]} does not exist", remedy="Specify it with --file.")

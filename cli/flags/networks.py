@@ -1,7 +1,4 @@
-"""Convert network flags to the model: those of `network create`, and `--network` of services (pure).
-
-Validation is in common/validation/network.py.
-"""
+"""Parse the flags of `network create`, and `--network` of services (pure). common/validation/network.py validates."""
 
 import csv
 from collections.abc import Iterable, Mapping, Sequence

@@ -234,10 +234,7 @@ def _job_size(job: ReplicatedJob, flags: Flags) -> ReplicatedJob:
 
 
 def scaled(spec: ServiceSpec, replicas: int) -> ServiceSpec:
-    """Return `spec` with that many replicas.
-
-    Raises InvalidArgument for a global service or a job, and FailedPrecondition for an autoscaled service.
-    """
+    """Set the replica count. Raises InvalidArgument unless it is replicated, and FailedPrecondition if autoscaled."""
     if spec.mode.replicated is None:
         raise InvalidArgument(
             f"{spec.name}: scale can only be used with replicated mode",

@@ -105,8 +105,7 @@ def parse_route(text: str) -> Route:
 
 
 def parse_mount(text: str) -> Mount:
-    """Return the mount in `type=volume,source=data,target=/d`, `type=bind,source=/a,target=/b,readonly` or
-    `type=tmpfs,target=/t,tmpfs-size=64m`."""
+    """Parse a `--mount` value, such as `type=bind,source=/a,target=/b,readonly` or `type=tmpfs,target=/t`."""
     fields = _fields(
         text,
         "mount",

@@ -86,16 +86,14 @@ class _Stack:
         warn_of_other_namespaces(self._manifests)
         self._claims.warn_of_unused_volumes()
         self._warn_about_plain_passwords()
-        kept_secrets = (
-            name for sources in self._sources.values() if sources.keeps_data for name in sources.secret_names
-        )
+        secrets = (name for sources in self._sources.values() if sources.keeps_data for name in sources.secret_names)
         networks = self._networks(location)
         sections: dict[str, Value] = {
             "services": self._services(tuple(networks)),
             "networks": networks,
             "volumes": self._claims.section(),
             "configs": self._payloads.section("configs"),
-            "secrets": self._payloads.section("secrets", kept_secrets),
+            "secrets": self._payloads.section("secrets", secrets),
         }
         return table(sections, location)
 

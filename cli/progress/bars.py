@@ -56,12 +56,10 @@ def change_lines(previous: ServiceProgress | None, current: ServiceProgress) -> 
     return lines
 
 
-def _is_note_repeated(previous: ServiceProgress | None, current: ServiceProgress) -> bool:
+def _is_note_repeated(old: ServiceProgress | None, new: ServiceProgress) -> bool:
     """Whether the note was already printed. All steps of a countdown count as one note."""
-    is_countdown = current.note.startswith("Waiting ")
-    return previous is not None and (
-        previous.note == current.note or (is_countdown and previous.note.startswith("Waiting "))
-    )
+    is_countdown = new.note.startswith("Waiting ")
+    return old is not None and (old.note == new.note or (is_countdown and old.note.startswith("Waiting ")))
 
 
 def _service_lines(progress: ServiceProgress, show_name: bool) -> list[str]:

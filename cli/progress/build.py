@@ -89,15 +89,13 @@ class BuildLines:
         for step in steps:
             elapsed = f" {max(0.0, (step.ended_at or now) - step.begun_at):.1f}s"
             mark = "CANCELED " if has_ended and step.ended_at is None else step.mark
-            lines.append(_fit_to_width(f" => {mark}{step.name}", columns - 1 - len(elapsed)) + elapsed)
+            lines.append(_fit(f" => {mark}{step.name}", columns - 1 - len(elapsed)) + elapsed)
             if step.ended_at is None and not has_ended:
-                lines += [
-                    _fit_to_width(f" => => # {line}", columns - 1).rstrip() for line in list(step.last)[-_SHOWN_LINES:]
-                ]
+                lines += [_fit(f" => => # {line}", columns - 1).rstrip() for line in list(step.last)[-_SHOWN_LINES:]]
         suffix = " FINISHED" if has_ended and done == len(steps) and not self._failed else ""
         header = f"[+] Building {max(0.0, now - steps[0].begun_at) if steps else 0:.1f}s ({done}/{len(steps)}){suffix}"
         return [header[: columns - 1], *(lines if has_ended else lines[-max(1, rows - 2) :])]
 
 
-def _fit_to_width(text: str, width: int) -> str:
+def _fit(text: str, width: int) -> str:
     return _CONTROLS.sub(" ", text.rstrip("\r").rpartition("\r")[2])[: max(0, width)].ljust(width)

@@ -350,21 +350,17 @@ def _last_failure(service: Service, observation: Observation, goal: Goal) -> str
 def _task_failure(service: Service, observation: Observation, goal: Goal, slots: Sequence[Slot]) -> str:
     """Return why tasks will never run, or "" while they still may."""
     policy = service.spec.task_template.restart_policy
-    failure_states = {TaskState.FAILED, TaskState.REJECTED}
+    failed = {TaskState.FAILED, TaskState.REJECTED}
     if policy.condition is RestartCondition.ANY:
-        failure_states.add(TaskState.COMPLETE)
+        failed.add(TaskState.COMPLETE)
     tolerates_crashes = goal.tolerates_crashes or current_update_config(service).failure_action is FailureAction.RETRY
     if tolerates_crashes and policy.condition is not RestartCondition.NONE and not policy.max_attempts:
-        failure_states = {TaskState.REJECTED}  # for example, a missing image, which waiting does not fix
+        failed = {TaskState.REJECTED}  # for example, a missing image, which waiting does not fix
     failures: dict[str, list[Task]] = defaultdict(list)
     for task in observation.tasks:
         if task.status.node_condition:
             continue  # its node was at fault, and the restart policy does not apply
-        if (
-            task.state in failure_states
-            and task.spec_version == service.spec_version
-            and task.id not in goal.dead_before
-        ):
+        if task.state in failed and task.spec_version == service.spec_version and task.id not in goal.dead_before:
             failures[slot_name(task, observation)].append(task)
     done = {slot.name for slot in slots if slot.is_done}
     for name in sorted(failures, key=natural):

@@ -95,10 +95,8 @@ class _Follower:
         await self._retry.wait_or_raise(failure)
 
     def _watch(self) -> AsyncIterator[object]:
-        service_id = self._goals[0].service_id if len(self._goals) == 1 else ""
-        return self._client.watch(
-            kinds=["service", "task"], service_id=service_id, stack="" if service_id else self._stack
-        )
+        id = self._goals[0].service_id if len(self._goals) == 1 else ""
+        return self._client.watch(kinds=["service", "task"], service_id=id, stack="" if id else self._stack)
 
     async def _check(self) -> tuple[list[ServiceProgress], float | None]:
         """Read and evaluate the goals' services and tasks. Also return the latest time for the next check."""

@@ -166,16 +166,14 @@ class ImagePinner:
                     remote = await leader.describe_on_leader(image, self._logins.get(registry), services=services)
                 else:
                     describe = runtime_pb2_grpc.RuntimeStub(runtime).DescribeRemoteImage
-                    remote = await leader.describe(
-                        image, partial(self._query_registry, describe, image), services=services
-                    )
+                    remote = await leader.describe(image, partial(self._query, describe, image), services=services)
         except TimeoutError:
             return _no_response(registry)
         except SwarmError as error:
             return error
         return parse_platforms(remote.platforms)
 
-    async def _query_registry(self, method: Callable[..., Awaitable[T]], reference: str) -> T:
+    async def _query(self, method: Callable[..., Awaitable[T]], reference: str) -> T:
         """Have the runtime query a registry: with the caller's login, and then with the node's own."""
         login, timeout = self._logins.get(parse_reference(reference).registry), 2 * RESOLVE_TIMEOUT_SECONDS
         if login is not None and login.ByteSize():
@@ -221,7 +219,7 @@ class ImagePinner:
 
         async def resolve_locally() -> str:
             stub: runtime_pb2_grpc.RuntimeAsyncStub = runtime_pb2_grpc.RuntimeStub(runtime)
-            return (await self._query_registry(stub.ResolveImage, tag)).digest
+            return (await self._query(stub.ResolveImage, tag)).digest
 
         try:
             # This timeout expires first, so that the error blames the registry and not the runtime that waits for it.

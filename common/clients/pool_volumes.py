@@ -13,10 +13,7 @@ _CALL_SECONDS: Final = 5.0
 
 
 async def active_pool_volumes(paths: NodePaths) -> list[str]:
-    """Return the cluster volumes whose writable copy is on this node. An older runtime reports none.
-
-    Raises FailedPrecondition if the pool cannot be read.
-    """
+    """Return the volumes that are writable here (none on an older runtime). Raises FailedPrecondition if unknown."""
     try:
         async with open_unix_channel(paths.runtime_socket) as channel:
             stub = volume_jobs_pb2_grpc.VolumeDataStub(channel)

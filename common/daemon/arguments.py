@@ -13,10 +13,7 @@ from typing import Any
 def read_arguments(
     program: str, description: str, options: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
 ) -> Any:
-    """Return a namespace with `root` and each flag in `options`, which maps flags to argparse keywords.
-
-    Flags that were not given are None.
-    """
+    """Return a namespace with `root` and each flag, None if absent. `options` maps flags to argparse keywords."""
     argv = sys.argv[1:]
     if not argv or (len(argv) == 2 and argv[0] == "--root" and not argv[1].startswith("-")):
         defaults = dict.fromkeys(flag.removeprefix("--").replace("-", "_") for flag in options)

@@ -22,10 +22,7 @@ Work = Callable[[NodePaths, dict[str, Any]], dict[str, Any]]
 
 
 def run(work: Work, *, description: str, makes_a_node: bool = False) -> NoReturn:
-    """Print the result or error of `work(paths, options)`, and exit.
-
-    `makes_a_node`: fail if the machine's `config.toml` is invalid.
-    """
+    """Print the result or error of `work`, and exit. With `makes_a_node`, an invalid `config.toml` is an error."""
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--root", default=None, help="root directory for state and sockets (PYSWARM_ROOT, /)")
     arguments = parser.parse_args()

@@ -71,14 +71,12 @@ def _read(levels: Sequence[Reader]) -> ContainerResources:
     for requirements in levels:
         limits |= _resource_list(requirements.child("limits"))
         requests |= _resource_list(requirements.child("requests"))
-    innermost = levels[-1]
+    last = levels[-1]
     for name, amount in requests.items():
         if name in limits and amount > limits[name]:
-            innermost.child("requests").error(name, "is more than its limit", "Lower the request, or raise the limit.")
+            last.child("requests").error(name, "is more than its limit", "Lower the request, or raise the limit.")
     if 0 < limits.get("memory", 0) < MEMORY_LIMIT_MIN_BYTES:
-        innermost.child("limits").warn(
-            "memory", f"is raised to the smallest limit, {format_bytes(MEMORY_LIMIT_MIN_BYTES)}"
-        )
+        last.child("limits").warn("memory", f"is raised to the smallest limit, {format_bytes(MEMORY_LIMIT_MIN_BYTES)}")
     return ContainerResources(limits, limits | requests)
 
 

@@ -16,9 +16,7 @@ from pyswarm.common.rules.windows import is_windows_path
 from pyswarm.common.template.placeholders import escape_placeholders
 
 MOUNTED_OBJECTS_LABEL = "io.pyswarm.mounted-objects"
-"""In Kubernetes, mounting a differently named object replaces the pods, and Kustomize's hash suffixes rely on that.
-Without this label, only the files would be replaced.
-"""
+"""As in Kubernetes, mounting a renamed object replaces tasks, not only files. Kustomize's hash suffixes need that."""
 
 _HOST_PATH_TYPES = ("DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice")
 _FILES = "files that are replaced in place"

@@ -252,14 +252,14 @@ def _bind(manifests: Manifests) -> dict[str, Manifest]:
     return bound
 
 
-class _VolumeTraits(NamedTuple):
+class _Traits(NamedTuple):
     """The properties of a PersistentVolume, or the minimum that a claim requests."""
 
     capacity: Fraction
     storage_class: str
     access_modes: tuple[str, ...]
 
-    def satisfies(self, request: "_VolumeTraits") -> bool:
+    def satisfies(self, request: "_Traits") -> bool:
         has_modes = set(request.access_modes).issubset(self.access_modes)
         return has_modes and self.storage_class == request.storage_class and self.capacity >= request.capacity
 
@@ -271,7 +271,7 @@ class _UnboundVolumes:
         self._volumes = volumes
         self._index = PodIndex({name: volume.labels for name, volume in volumes.items()})
         self._traits = {name: _traits_of(pv, pv.root.child("spec").child("capacity")) for name, pv in volumes.items()}
-        self._groups: dict[_VolumeTraits, OrderedDict[str, None]] = defaultdict(OrderedDict)
+        self._groups: dict[_Traits, OrderedDict[str, None]] = defaultdict(OrderedDict)
         for name, traits in self._traits.items():
             self._groups[traits][name] = None
 
@@ -299,10 +299,8 @@ class _UnboundVolumes:
         return self._volumes[name]
 
 
-def _traits_of(manifest: Manifest, resources: Reader) -> _VolumeTraits:
+def _traits_of(manifest: Manifest, resources: Reader) -> _Traits:
     spec = manifest.root.child("spec")
     annotated = (manifest.annotations[key] for key in _CLASS_ANNOTATIONS if key in manifest.annotations)
-    storage_class = next(annotated, spec.text("storageClassName"))
-    return _VolumeTraits(
-        resources.quantity("storage") or Fraction(), storage_class, tuple(sorted(spec.texts("accessModes")))
-    )
+    class_name = next(annotated, spec.text("storageClassName"))
+    return _Traits(resources.quantity("storage") or Fraction(), class_name, tuple(sorted(spec.texts("accessModes"))))

@@ -45,24 +45,22 @@ def _state(status: Mapping[str, Any]) -> str:
     return "active" if status.get("node_id") else "inactive"
 
 
-def engine_node_settings_info(configured: Mapping[str, object]) -> dict[str, Any]:
+def engine_node_settings_info(values: Mapping[str, object]) -> dict[str, Any]:
     """Return the settings that apply to a node that uses Docker Engine. The others configure pyswarm's runtime."""
     shared = ("labels", "node-generic-resources", "log-level")
-    return {
-        "Settings": {key: value for key, value in configured.items() if key in shared or key.startswith("services.")}
-    }
+    return {"Settings": {key: value for key, value in values.items() if key in shared or key.startswith("services.")}}
 
 
-def settings_info(configured: Mapping[str, object], *, data_root: str) -> dict[str, Any]:
+def settings_info(values: Mapping[str, object], *, data_root: str) -> dict[str, Any]:
     """Return the effective settings without secrets, and some of them again under the names of `docker info`."""
-    settings = settings_of(configured)
+    settings = settings_of(values)
     log_options = {name: "<hidden>" if name in SECRET_OPTIONS else value for name, value in settings.log_opts}
     return {
         "LoggingDriver": settings.log_driver,
         "DockerRootDir": data_root,
         "RegistryConfig": {"Mirrors": list(settings.registry_mirrors)},
         "DefaultAddressPools": [{"Base": pool.base, "Size": pool.size} for pool in settings.default_address_pools],
-        "Settings": {**configured, "log-opts": log_options},
+        "Settings": {**values, "log-opts": log_options},
     }
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.v1 import control_pb2 as pb
 
-_ACTION_TEXTS = {
+_VERBS = {
     "created": "create",
     "updated": "update",
     "converted": "convert from a local volume; its task is stopped for the copy",
@@ -32,17 +32,13 @@ def plan_text(plan: pb.StackPlan) -> str:
 
 
 def _action(change: pb.StackChange) -> str:
-    return (
-        "keep its stored content"
-        if (change.kind, change.action) == ("secret", "kept")
-        else _ACTION_TEXTS[change.action]
-    )
+    return "keep its stored content" if (change.kind, change.action) == ("secret", "kept") else _VERBS[change.action]
 
 
 def _service(service: pb.PlannedService) -> Iterator[str]:
     change = service.change
     kept_note = f" ({service.kept} tasks stay as they are)" if service.kept else ""
-    yield f"Service {change.name}: {_ACTION_TEXTS[change.action]}{kept_note}"
+    yield f"Service {change.name}: {_VERBS[change.action]}{kept_note}"
     if service.starts_after:
         yield f"    starts once {service.starts_after}"
     yield from (f"    {line}" for line in service.differences)

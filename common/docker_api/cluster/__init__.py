@@ -1,4 +1,1 @@
-"""Convert cluster objects to Docker's JSON, and parse specs from it (pure).
-
-Networks and containers are in the parent package.
-"""
+"""Convert cluster objects to and from Docker's JSON (pure). Networks and containers are in the parent package."""

@@ -28,11 +28,9 @@ _ALLOWED_VALUES: Final = {
 
 def check_filter_values(filters: Filters) -> None:
     """Raise InvalidArgument for an unknown mode, role, membership or state."""
-    for key, allowed in _ALLOWED_VALUES.items():
-        if invalid := [value for value in filters.values(key) if value not in allowed]:
-            raise InvalidArgument(
-                f"Invalid {key} filter: '{invalid[0]}'", remedy=f"Valid values: {', '.join(allowed)}."
-            )
+    for key, valid in _ALLOWED_VALUES.items():
+        if bad := [value for value in filters.values(key) if value not in valid]:
+            raise InvalidArgument(f"Invalid {key} filter: '{bad[0]}'", remedy=f"Valid values: {', '.join(valid)}.")
 
 
 def stack_in(filters: Filters) -> str:

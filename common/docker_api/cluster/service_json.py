@@ -1,7 +1,4 @@
-"""A service as the JSON of Docker's API, with its field names, nanoseconds and RFC 3339 timestamps.
-
-Empty fields are omitted, as in Docker.
-"""
+"""A service as Docker's JSON: its field names, nanoseconds and RFC 3339 timestamps, and no empty fields."""
 
 from collections.abc import Mapping, Sequence
 

@@ -32,26 +32,22 @@ def endpoints_of(body: JsonObject, version: tuple[int, int]) -> tuple[Standalone
     """Return at least one endpoint. If `EndpointsConfig` names networks, `NetworkMode` only selects the first."""
     host = body.inner("HostConfig")
     mode = "none" if body.flag("NetworkDisabled") else _network(host.text("NetworkMode"))
-    requested = {
-        _network(name): item for name, item in body.inner("NetworkingConfig").by_key("EndpointsConfig").items()
-    }
-    if len(requested) > 1 and version < (1, 44):
+    configs = {_network(name): cfg for name, cfg in body.inner("NetworkingConfig").by_key("EndpointsConfig").items()}
+    if len(configs) > 1 and version < (1, 44):
         raise InvalidArgument(
-            f"Container cannot be connected to network endpoints: {', '.join(requested)}",
+            f"Container cannot be connected to network endpoints: {', '.join(configs)}",
             remedy="Create it on one and connect it to the others, or use version 1.44 of the API.",
         )
     links = tuple(map(_link, host.texts("Links")))
     if mode in (OF_THE_NODE, "none") or mode.startswith(OF_CONTAINER):
         _refuse_conflicts(mode, body, host)
-        if not body.flag("NetworkDisabled") and (
-            others := [name for name in requested if name not in (mode, "bridge")]
-        ):
+        if not body.flag("NetworkDisabled") and (others := [name for name in configs if name not in (mode, "bridge")]):
             raise InvalidArgument(
                 f"container cannot be connected to {others[0]} and to the network mode {mode}",
                 remedy="Leave out either.",
             )
         return (StandaloneEndpoint(mode),)
-    first, *rest = [endpoint_of(name, requested[name]) for name in sorted(requested, key=mode.__ne__)] or [
+    first, *rest = [endpoint_of(name, configs[name]) for name in sorted(configs, key=mode.__ne__)] or [
         StandaloneEndpoint(mode)
     ]
     hardware_address = body.text("MacAddress")
