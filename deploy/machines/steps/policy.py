@@ -80,7 +80,7 @@ def missing_managers(raft: Mapping[str, Any], *, but: str = "") -> list[str]:
     return [m["Hostname"] or m["NodeID"] for m in raft["Members"] if m["NodeID"] != but and not _is_current_voter(m)]
 
 
-def votes(raft: Mapping[str, Any], node_id: str) -> bool:
+def is_voting(raft: Mapping[str, Any], node_id: str) -> bool:
     return any(member["NodeID"] == node_id and _is_current_voter(member) for member in raft["Members"])
 
 

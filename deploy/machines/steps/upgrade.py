@@ -16,7 +16,7 @@ from pyswarm.deploy.machines.steps.cluster import Cluster, last_line, no_manager
 from pyswarm.deploy.machines.steps.cluster_state import ClusterState, Member, parse_json_lines
 from pyswarm.deploy.machines.steps.deployment import RETRY_REMEDY, Deployment, checked_output, run_parallel
 from pyswarm.deploy.machines.steps.machine_info import MachineInfo, check_package_fits
-from pyswarm.deploy.machines.steps.policy import in_upgrade_order, is_manager, missing_managers, surplus, votes
+from pyswarm.deploy.machines.steps.policy import in_upgrade_order, is_manager, is_voting, missing_managers, surplus
 from pyswarm.deploy.machines.steps.polling import Pending, wait_until
 from pyswarm.proto.errors import Unreachable
 
@@ -177,7 +177,7 @@ def _local_problem(deployment: Deployment, cluster: Cluster, machine: Machine, u
             return str(info["Error"])
         if info["Role"] == "manager":
             raft = cluster.raft(machine)
-            return "" if raft and votes(raft, info["NodeID"]) else "it is not an up-to-date Raft voter yet"
+            return "" if raft and is_voting(raft, info["NodeID"]) else "it is not an up-to-date Raft voter yet"
     except Unreachable as error:
         return error.message
     return ""
