@@ -35,10 +35,8 @@ def proxy_problem(snapshot: Snapshot) -> str:
             return f"{error.message}\n{error.remedy}"
         return "the proxy is being created"
     if snapshot.running_of_service(service.id):
-        update = service.update_status
-        return (
-            f"the proxy's update is paused: {update.message}\n{_REMEDY}" if update.state is UpdateState.PAUSED else ""
-        )
+        is_paused = service.update_status.state is UpdateState.PAUSED
+        return f"the proxy's update is paused: {service.update_status.message}\n{_REMEDY}" if is_paused else ""
     failing = [task for task in snapshot.tasks_of_service(service.id) if task.status.err]
     if not failing:
         return "the proxy is starting"
@@ -71,12 +69,8 @@ def with_route_facts(snapshot: Snapshot, explanation: Explanation, *, now: float
 def _certificate_text(status: CertificateStatus | None, now: float) -> str:
     if status is None:
         return "plain HTTP"
-    if not status.expires_at:
-        parts = ["no certificate yet"]
-    else:
-        parts = [
-            f"certificate {'valid until' if status.expires_at > now else 'expired at'} {utc_time(status.expires_at)}"
-        ]
+    validity = "valid until" if status.expires_at > now else "expired at"
+    parts = [f"certificate {validity} {utc_time(status.expires_at)}" if status.expires_at else "no certificate yet"]
     if status.error:
         parts.append(status.error)
         if status.next_attempt_at > now:

@@ -76,4 +76,4 @@ def _fullest(
     # Only nodes where this version fails are left, if any.
     remaining = [table.infos[id] for id in failing if passes_fixed_filters(table.infos[id], revision)]
     fitting = [info for info in remaining if has_capacity(info, revision, affinity_filter)]
-    return min(fitting, key=lambda info: (-info.fullness, info.node.id)) if fitting else None
+    return min(fitting, key=lambda info: (-info.fullness, info.node.id), default=None)

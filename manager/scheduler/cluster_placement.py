@@ -124,9 +124,9 @@ class ClusterPlacement:
                     "" if is_stopping else "One task at a time uses a cluster volume. Stop the other one.",
                 )
         blocker = writers.blocker(self._snapshot, task, self._revision, ())
-        return (
-            None if blocker is None else VolumeWait(waits_for_writer(self._snapshot.node(blocker[0].node_id), *blocker))
-        )
+        if blocker is None:
+            return None
+        return VolumeWait(waits_for_writer(self._snapshot.node(blocker[0].node_id), *blocker))
 
     def _node_wait(self, volume: ManagedVolume) -> VolumeWait | None:
         info = self._table.infos.get(volume.node_id)
