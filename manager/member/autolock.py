@@ -45,7 +45,7 @@ class Autolock:
         self._send_lock = asyncio.Lock()
 
     async def run(self) -> None:
-        """Watch the cluster object until cancelled. Raises OSError if the key file cannot be rewritten."""
+        """Watch the cluster object until cancelled. Raises OSError if a write fails; the key file is then intact."""
         await self.resend_keys()
         while True:
             snapshot, commits = self._store.view_and_watch({"cluster"})

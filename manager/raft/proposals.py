@@ -105,7 +105,7 @@ class Proposals:
             _fail(self.waiting.popleft(), make_error)
 
     def expire(self, now: float) -> None:
-        """Fail proposals whose deadline has passed. Call it often. A timer per proposal would add 50% to its cost."""
+        """Fail overdue proposals. Called several times per deadline: a timer per proposal would add 50% to its cost."""
         for batch in self._in_flight:
             for proposal in batch:
                 if proposal.deadline <= now:

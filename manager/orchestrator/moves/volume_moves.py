@@ -39,7 +39,7 @@ def eviction_deadline(snapshot: Snapshot, node: Node) -> float:
 
 
 def volumes_moving_off(snapshot: Snapshot, node_id: str) -> list[str]:
-    """List the volumes being moved off a node. A committed move counts until it ends, as its activation may fail."""
+    """List the volumes moving off a node. A committed move counts until it ends: a failed activation undoes it."""
     moves = (op for op in snapshot.found_by(VolumeOperation, "node", node_id) if _is_move_from(op, node_id))
     return [volume.name for move in moves for volume in move.volumes]
 
