@@ -59,7 +59,7 @@ class SupervisorListener:
         self._socket = socket
 
     async def managers_listed(self, managers: tuple[ManagerAddress, ...]) -> None:
-        await notify_supervisor(self._socket, {"op": "managers", "managers": [vars(each) for each in managers]})
+        await notify_supervisor(self._socket, {"op": "managers", "managers": [vars(m) for m in managers]})
 
     async def first_session_opened(self) -> None:
         await notify_supervisor(self._socket, {"op": "session"})

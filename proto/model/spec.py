@@ -419,7 +419,7 @@ def payload_ids_of(task: TaskSpec) -> list[str]:
 
 
 def reservations_of(task: TaskSpec) -> Resources:
-    """Return what a task reserves on its node: its containers' peak need of each resource.
+    """Return what a task reserves on its node: for each resource, the peak need of its containers.
 
     That is the main container with all sidecars, or an init container with the sidecars that start before it.
     """
@@ -442,8 +442,8 @@ class ReplicatedMode(Struct, frozen=True, omit_defaults=True, gc=False):
 class Autoscale(Struct, frozen=True, omit_defaults=True, gc=False):
     """Bounds and targets for the replica count, which the leader then stores as a `Scale`.
 
-    Targets are per replica, and 0 means none. CPU and memory are each either absolute or a percentage of the reservation,
-    else of the limit. `cpu_pressure_percent` is the share of time that tasks wait for a CPU.
+    Targets are per replica, and 0 means none. CPU and memory are each either absolute or a percentage of the
+    reservation, else of the limit. `cpu_pressure_percent` is the share of time that tasks wait for a CPU.
     """
 
     min_replicas: Ordinary[int] = 1

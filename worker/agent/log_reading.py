@@ -51,7 +51,7 @@ class ContainerWaiter:
 async def read_log(
     runtime: RuntimePort, waiter: ContainerWaiter, task_id: str, options: pb.LogOptions, *, container_id: str = ""
 ) -> AsyncIterator[pb.LogMessage]:
-    """Yield the output of one of a task's containers, in batches and without duplicates. An error ends it with a note."""
+    """Yield the output of a task's container, in batches and without duplicates. An error ends it with a note."""
     sent, tail, since = LogDeduplicator(), options.tail, options.since
     while True:
         try:

@@ -9,7 +9,7 @@ from pyswarm.proto.model.conditions import DAEMON_DEGRADED, DAEMON_UNRESPONSIVE,
 RUNTIME: Final = "pyswarm-runtime"
 WORKER: Final = "pyswarm-worker"
 
-_TYPES: Final = {RUNTIME: DAEMON_UNRESPONSIVE, "pyswarm-names": DNS_UNAVAILABLE}
+_CONDITION_TYPES: Final = {RUNTIME: DAEMON_UNRESPONSIVE, "pyswarm-names": DNS_UNAVAILABLE}
 """Tasks do not depend on the other daemons."""
 
 _SUPERVISOR_DOWN: Final = NodeCondition(
@@ -21,7 +21,7 @@ _SUPERVISOR_DOWN: Final = NodeCondition(
 
 def runtime_condition(status: Mapping[str, Any] | None, logs: Path) -> NodeCondition:
     """Return the condition for a runtime that does not answer the worker. `status` is pyswarmd's, if it answers."""
-    entry = next((each for each in _daemons(status) if each["name"] == RUNTIME), {})
+    entry = next((daemon for daemon in _daemons(status) if daemon["name"] == RUNTIME), {})
     return _condition(RUNTIME, entry, logs)
 
 
@@ -41,7 +41,7 @@ def _daemons(status: Mapping[str, Any] | None) -> list[Mapping[str, Any]]:
 
 
 def _condition(daemon: str, entry: Mapping[str, Any], logs: Path) -> NodeCondition:
-    type = _TYPES.get(daemon, DAEMON_DEGRADED)
+    type = _CONDITION_TYPES.get(daemon, DAEMON_DEGRADED)
     error, _, remedy = entry.get("says", "").partition("\n")
     message = f"{daemon} cannot start: {error}" if error else entry.get("reason") or f"{daemon} does not respond"
     default_remedy = f"pyswarmd restarts it. If this persists, read {logs / daemon}.log on that node."

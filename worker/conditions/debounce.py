@@ -54,13 +54,13 @@ class Tracked(Struct, frozen=True, kw_only=True):
 
 def debounce(state: Mapping[str, Tracked], findings: Iterable[NodeCondition], *, now: float) -> dict[str, Tracked]:
     """Return the state after a round of probes. Of several findings of one type, the first counts."""
-    found: dict[str, NodeCondition] = {}
+    by_type: dict[str, NodeCondition] = {}
     for condition in findings:
-        found.setdefault(condition.type, condition)
-    updated = {type: _found(state.get(type), condition, now) for type, condition in found.items()}
+        by_type.setdefault(condition.type, condition)
+    updated = {type: _record_finding(state.get(type), condition, now) for type, condition in by_type.items()}
     for type, tracked in state.items():
         absent_seconds = now - tracked.last_found_at
-        if type not in found and absent_seconds < RELAPSE_SECONDS:
+        if type not in by_type and absent_seconds < RELAPSE_SECONDS:
             is_active = tracked.is_active and absent_seconds < tracked.clear_seconds
             updated[type] = replace(tracked, found_since=None, is_active=is_active)
     return updated
@@ -70,7 +70,7 @@ def active_conditions(state: Mapping[str, Tracked]) -> tuple[NodeCondition, ...]
     return tuple(state[type].condition for type in sorted(state) if state[type].is_active)
 
 
-def _found(previous: Tracked | None, condition: NodeCondition, now: float) -> Tracked:
+def _record_finding(previous: Tracked | None, condition: NodeCondition, now: float) -> Tracked:
     previous = previous or Tracked(condition=condition, found_since=None, last_found_at=now)
     found_since = now if previous.found_since is None else previous.found_since
     tracked = replace(previous, found_since=found_since, last_found_at=now)

@@ -70,7 +70,7 @@ class ConditionMonitor:
             self._update()
 
     def _update(self) -> None:
-        findings = (condition for each in self._findings.values() for condition in each)
+        findings = (condition for results in self._findings.values() for condition in results)
         self._state = debounce(self._state, findings, now=asyncio.get_running_loop().time())
         before, self._active = {condition.type for condition in self._active}, active_conditions(self._state)
         for condition in self._active:

@@ -54,9 +54,9 @@ def decide(client: Client, name: bytes, kind: int) -> Answer | None:
         return MISSING
     if kind in (wire.A, wire.ANY):
         return Answer(wire.NOERROR, wire.A, match.addresses)
-    if kind == wire.AAAA and (step := match.network.ipv6_offset) is not None:
+    if kind == wire.AAAA and (offset := match.network.ipv6_offset) is not None:
         explicit = match.network.ipv6_of
-        values = [explicit.get(each) or (int.from_bytes(each) + step).to_bytes(16) for each in match.addresses]
+        values = [explicit.get(ipv4) or (int.from_bytes(ipv4) + offset).to_bytes(16) for ipv4 in match.addresses]
         return Answer(wire.NOERROR, kind, values)
     return EMPTY
 
@@ -88,16 +88,20 @@ def _resolve(client: Client, name: bytes) -> _Match | None:
 
 
 def _resolve_on(networks: Sequence[Network], name: bytes, stack: str) -> _Match | None:
-    named = _services(networks, name, stack)
-    if named is None and name.startswith(_TASKS) and (of_tasks := _services(networks, name[len(_TASKS) :], stack)):
-        return _Match(of_tasks[0], _tasks(*of_tasks))
+    named = _find_services(networks, name, stack)
+    if (
+        named is None
+        and name.startswith(_TASKS)
+        and (task_services := _find_services(networks, name[len(_TASKS) :], stack))
+    ):
+        return _Match(task_services[0], _serving_addresses(*task_services))
     if named is not None and named[1][0].stack == stack:
         return _match_services(*named, name)
     # A slot of the client's own stack that has no task must not resolve to another stack's.
     if slot := _slot_services(networks, name, stack):
         network, services = slot
         if all(service.stack == stack for service in services):
-            own = [each.address for each in network.containers_named(name) if network.stack_of(each) == stack]
+            own = [e.address for e in network.containers_named(name) if network.stack_of(e) == stack]
             return _Match(network, own, exists=bool(own))
     if named is not None:
         return _match_services(*named, name)
@@ -105,7 +109,7 @@ def _resolve_on(networks: Sequence[Network], name: bytes, stack: str) -> _Match 
 
 
 def _match_services(network: Network, services: Sequence[Service], name: bytes) -> _Match:
-    """Of several virtual IPs, omit those without a serving task, as long as the name leads to some other task."""
+    """Return the services' addresses. Virtual IPs without a serving task are omitted, unless nothing else is left."""
     addresses: list[bytes] = []
     idle: list[bytes] = []
     exists = False
@@ -117,7 +121,7 @@ def _match_services(network: Network, services: Sequence[Service], name: bytes) 
         elif is_own_name or name in service.ready_aliases:
             addresses += network.serving.get(service.id, ())
         else:
-            addresses += [each.address for each in network.containers_named(name) if each.service_id == service.id]
+            addresses += [e.address for e in network.containers_named(name) if e.service_id == service.id]
     return _Match(network, addresses or idle, exists or bool(addresses))
 
 
@@ -125,9 +129,9 @@ def _match_containers(networks: Sequence[Network], name: bytes, stack: str) -> _
     others = None
     for network in networks:
         if endpoints := network.containers_named(name):
-            if own := [each.address for each in endpoints if network.stack_of(each) == stack]:
+            if own := [e.address for e in endpoints if network.stack_of(e) == stack]:
                 return _Match(network, own)
-            others = others or _Match(network, [each.address for each in endpoints])
+            others = others or _Match(network, [e.address for e in endpoints])
     return others
 
 
@@ -136,10 +140,10 @@ def _slot_services(networks: Sequence[Network], name: bytes, stack: str) -> tupl
     if not (with_slots := [network for network in networks if network.wildcard_count]):
         return None
     patterns = (name[: number.start()] + SLOT_WILDCARD + name[number.end() :] for number in _NUMBER.finditer(name))
-    return next(filter(None, (_services(with_slots, pattern, stack) for pattern in patterns)), None)
+    return next(filter(None, (_find_services(with_slots, pattern, stack) for pattern in patterns)), None)
 
 
-def _services(networks: Sequence[Network], name: bytes, stack: str) -> tuple[Network, list[Service]] | None:
+def _find_services(networks: Sequence[Network], name: bytes, stack: str) -> tuple[Network, list[Service]] | None:
     others = None
     for network in networks:
         if services := network.services_named.get(name):
@@ -149,7 +153,7 @@ def _services(networks: Sequence[Network], name: bytes, stack: str) -> tuple[Net
     return others
 
 
-def _tasks(network: Network, services: Sequence[Service]) -> list[bytes]:
+def _serving_addresses(network: Network, services: Sequence[Service]) -> list[bytes]:
     addresses: list[bytes] = []
     for service in services:
         addresses += network.serving.get(service.id, ())
@@ -157,7 +161,7 @@ def _tasks(network: Network, services: Sequence[Service]) -> list[bytes]:
 
 
 def _is_local_srv_name(client: Client, name: bytes) -> bool:
-    """Whether it is `_port._protocol.NAME` (RFC 2782). Ports have no names here, and it need not be forwarded."""
+    """Whether a name is `_port._protocol.NAME` (RFC 2782) for a local NAME. It has no records, and is not forwarded."""
     labels = name.split(b".", 2)
     return len(labels) == 3 and labels[1] in _SERVICE_PROTOCOLS and _resolve(client, labels[2]) is not None
 
@@ -170,8 +174,8 @@ def _reverse_lookup(client: Client, name: bytes, kind: int) -> Answer | None:
             if not (names := _names_at(network, address)):
                 return MISSING
             # A name may be too long for a message.
-            fitting = filter(None, map(wire.encoded_name, names))
-            first = next(fitting, b"") if kind in (wire.PTR, wire.ANY) else b""
+            encoded = filter(None, map(wire.encoded_name, names))
+            first = next(encoded, b"") if kind in (wire.PTR, wire.ANY) else b""
             return Answer(wire.NOERROR, wire.PTR, [first]) if first else EMPTY
     return None
 

@@ -29,9 +29,7 @@ from pyswarm.worker.network.views import Changes, Views
 T = TypeVar("T")
 
 IDLE_CHECK_SECONDS = 30.0
-"""The server stops at the second check that finds no network. Starting it takes as long as starting ten containers, and
-each of a series of jobs would otherwise wait for that.
-"""
+"""The server stops at the second check that finds no network: a restart costs as much as ten container starts."""
 
 REPAIR_SECONDS = 4.0
 
@@ -57,8 +55,8 @@ class DnsController:
         # The remaining attributes are only used in the thread.
         self._views: Views | None = None
         self._admitted = admitted_in(paths.names_file)
-        self._file = Writer(paths.names_file, self._everything)
-        self._limited = 0
+        self._file = Writer(paths.names_file, self._all_records)
+        self._rate_limited_inode = 0
         """The inode of the overlay namespace that has the rate limit."""
         self._rate_limit_rules = dumps.RuleCounts()
         self._idle_checks_left = 0
@@ -66,7 +64,7 @@ class DnsController:
 
     async def converge(self, views: Views) -> None:
         had_file = self._paths.names_file.exists()
-        await self._in_thread(lambda: self._begin(views))
+        await self._in_thread(lambda: self._reset(views))
         if had_file and not views.networks:
             await self._activation.withdraw()
 
@@ -109,23 +107,22 @@ class DnsController:
         redirects: Sequence[str] | None = None,
         links: Sequence[tuple[str, str]] = (),
     ) -> None:
-        """Serve a container's queries; may be repeated, also with another address.
+        """Serve a container's queries; may be called again, even with another address.
 
-        They come from `address`, which is on the link that leads to the server. `dns_servers` and `dns_search` override
-        the node's defaults, and those the host's. `redirects` are the servers in the resolv.conf of a container that
-        started without a network; None leaves them unchanged. `links` are (alias, name), for this container only.
-
+        The queries come from `address`, on the link that leads to the server. `dns_servers` and `dns_search` override
+        the node's defaults, which override the host's. `redirects` are the servers in the resolv.conf of a container
+        that started without a network; None leaves them unchanged. `links` are (alias, name), for this container only.
         Raises InvalidArgument, FailedPrecondition, OSError, and Unavailable when pyswarmd does not start the server.
         """
         dns_servers, dns_search = dns_servers or self._defaults.servers, dns_search or self._defaults.search
         if redirects:
             redirects = (*redirects, *dns_servers)
         # A query forwarded to that address would loop back here.
-        servers = tuple(each for each in map(_checked, dns_servers) if each != EMBEDDED_DNS_ADDRESS)
+        servers = tuple(ip for ip in map(_normalize_address, dns_servers) if ip != EMBEDDED_DNS_ADDRESS)
         admitted = Admitted(
-            container_id, _checked(address), str(namespace), servers, tuple(dns_search), links=tuple(links)
+            container_id, _normalize_address(address), str(namespace), servers, tuple(dns_search), links=tuple(links)
         )
-        redirected = redirects and [each for each in map(_checked, redirects) if _can_be_redirected(each)]
+        redirected = redirects and [ip for ip in map(_normalize_address, redirects) if _can_be_redirected(ip)]
         await self._in_thread(lambda: self._admit(admitted, redirected))
         await self._activation.ensure_started()
 
@@ -134,14 +131,14 @@ class DnsController:
         await self._in_thread(lambda: self._dismiss(container_id))
 
     async def close(self) -> None:
-        """The server keeps running."""
+        """Close the names file. The server keeps running."""
         await self._in_thread(self._file.close)
         self._thread.shutdown()
 
     async def remove_everything(self) -> None:
         had_file = self._paths.names_file.exists()
         await self._in_thread(self._admitted.clear)
-        await self._in_thread(lambda: self._begin(Views()))
+        await self._in_thread(lambda: self._reset(Views()))
         if had_file:
             await self._activation.withdraw()
 
@@ -150,9 +147,9 @@ class DnsController:
 
     # -- in the thread
 
-    def _begin(self, views: Views) -> None:
+    def _reset(self, views: Views) -> None:
         self._views, self._idle_checks_left = views, 0
-        self._admitted = {id: each for id, each in self._admitted.items() if Path(each.namespace).exists()}
+        self._admitted = {id: entry for id, entry in self._admitted.items() if Path(entry.namespace).exists()}
         self._file.close()
         self._write(())
 
@@ -170,22 +167,22 @@ class DnsController:
         if self._views is None or not self._views.networks:
             raise FailedPrecondition("this node has no network", remedy="Connect the container to one first.")
         before = self._admitted.get(admitted.container_id)
-        kept = before.redirects if before is not None else ()
-        admitted = admitted._replace(redirects=kept if redirects is None else redirects)
-        if servers := [IPv4Address(each) for each in admitted.redirects]:
+        old_redirects = before.redirects if before is not None else ()
+        admitted = admitted._replace(redirects=old_redirects if redirects is None else redirects)
+        if servers := [IPv4Address(ip) for ip in admitted.redirects]:
             _run_in(Path(admitted.namespace), rules.redirect_table(IPv4Address(admitted.address), servers))
-        elif kept:
+        elif old_redirects:
             _run_in(Path(admitted.namespace), rules.REMOVAL)
         self._admitted[admitted.container_id] = admitted
         self._write([admitted])
-        self._limit_floods()
+        self._ensure_rate_limit()
 
-    def _limit_floods(self) -> None:
+    def _ensure_rate_limit(self) -> None:
         overlay = self._paths.overlay_namespace
-        if (inode := overlay.stat().st_ino) != self._limited:
+        if (inode := overlay.stat().st_ino) != self._rate_limited_inode:
             _run_in(overlay, rules.rate_limit_table())
             self._rate_limit_rules = namespaces.visit(overlay, lambda: dumps.RuleCounts([_RATE_LIMIT_TABLE]))
-            self._limited = inode
+            self._rate_limited_inode = inode
 
     def _restore_rate_limit(self) -> None:
         overlay = self._paths.overlay_namespace
@@ -193,8 +190,8 @@ class DnsController:
             return  # the overlay pins it again
         is_damaged = not namespaces.visit(overlay, self._rate_limit_rules.is_intact)
         if is_damaged:
-            self._limited = 0
-        self._limit_floods()
+            self._rate_limited_inode = 0
+        self._ensure_rate_limit()
         log_restored([f"nftables table {_RATE_LIMIT_TABLE}"] if is_damaged else [], namespace="overlay")
 
     def _dismiss(self, container_id: str) -> None:
@@ -213,7 +210,7 @@ class DnsController:
         else:
             self._file.remove()
 
-    def _everything(self) -> Iterator[Record]:
+    def _all_records(self) -> Iterator[Record]:
         assert self._views is not None, "nothing is written before `converge`"
         yield from entries.of_views(self._views)
         yield from self._admitted.values()
@@ -223,7 +220,7 @@ def _run_in(namespace: Path, script: str) -> None:
     namespaces.within(namespace, lambda: run_once(script))
 
 
-def _checked(address: str) -> str:
+def _normalize_address(address: str) -> str:
     try:
         return str(ip_address(address))
     except ValueError as error:
@@ -242,20 +239,20 @@ class ServerActivation:
 
     def __init__(self, paths: NodePaths) -> None:
         self._paths = paths
-        self._served = 0
+        self._served_inode = 0
         """The inode of the overlay namespace in which the server listens."""
         self._lock = asyncio.Lock()
 
     async def ensure_started(self) -> None:
         """Return once queries are queued for the server or answered. Raises Unavailable."""
         namespace = self._paths.overlay_namespace.stat().st_ino
-        if self._served == namespace:
+        if self._served_inode == namespace:
             return
         try:
             async with asyncio.timeout(START_SECONDS), self._lock:
-                while self._served != namespace:
+                while self._served_inode != namespace:
                     if await self._is_started():
-                        self._served = namespace
+                        self._served_inode = namespace
                     else:
                         await asyncio.sleep(RETRY_SECONDS)
         except TimeoutError as error:
@@ -265,9 +262,9 @@ class ServerActivation:
             ) from error
 
     async def withdraw(self) -> None:
-        """If pyswarmd misses the request, it checks by itself when it starts."""
+        """Ask pyswarmd to stop the server. If it misses the request, it checks by itself when it starts."""
         async with self._lock:
-            self._served = 0
+            self._served_inode = 0
             await notify_supervisor(self._paths.supervisor_socket, _CHECK_REQUEST, seconds=WITHDRAW_SECONDS)
 
     async def _is_started(self) -> bool:

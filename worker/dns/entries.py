@@ -30,16 +30,16 @@ def of_changes(changes: Changes) -> Iterator[records.Record]:
             continue
         if settings != before:
             yield _network(id, settings)
-        for was, service in change.services:
+        for old_service, service in change.services:
             if service is not None:
                 yield _service(id, service)
-            elif was is not None:
-                yield records.Gone(id, service_id=was.id)
-        for old, endpoint in change.endpoints:
+            elif old_service is not None:
+                yield records.Gone(id, service_id=old_service.id)
+        for old_endpoint, endpoint in change.endpoints:
             if endpoint is not None:
                 yield _endpoint(id, endpoint)
-            elif old is not None:
-                yield records.Gone(id, address=old.address)
+            elif old_endpoint is not None:
+                yield records.Gone(id, address=old_endpoint.address)
 
 
 def _network(id: str, settings: NetworkSettings) -> records.Network:

@@ -2,7 +2,7 @@
 
     python -m pyswarm.worker.dns.listen ROOT
 
-A one-shot of pyswarmd, which cannot enter the overlay namespace itself.
+A helper process of pyswarmd, which cannot enter the overlay namespace itself.
 """
 
 import os
@@ -42,10 +42,10 @@ def _bind_port_53() -> tuple[socket.socket, socket.socket]:
         # In a user namespace: as much as the host allows unprivileged processes.
         datagrams.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
-    for each in (datagrams, listener):
+    for sock in (datagrams, listener):
         # The worker may still be setting up the namespace.
-        each.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, True)
-        each.bind((EMBEDDED_DNS_ADDRESS, 53))
+        sock.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, True)
+        sock.bind((EMBEDDED_DNS_ADDRESS, 53))
     listener.listen(LISTEN_BACKLOG)
     return datagrams, listener
 

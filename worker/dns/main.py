@@ -49,7 +49,7 @@ async def serve(paths: NodePaths, sockets: DnsSockets) -> None:
 
 
 def _hand_over(sockets: DnsSockets) -> None:
-    """Give the sockets to a new pyswarmd, which keeps them for the server after this one."""
+    """Give the sockets to a new pyswarmd, which keeps them for the next server process."""
     try:
         with sockets.handover.accept()[0] as caller:
             sockets.send(caller)
@@ -63,14 +63,14 @@ def main() -> None:
         sys.exit("usage: pyswarm-names --root ROOT\nThe DNS server for containers: pyswarmd starts it.")
     paths = NodePaths(Path(sys.argv[2]))
     try:
-        with socket.socket(fileno=sys.stdin.fileno()) as given:
-            sockets = DnsSockets.receive(given)
+        with socket.socket(fileno=sys.stdin.fileno()) as parent:
+            sockets = DnsSockets.receive(parent)
     except OSError as error:
         sys.exit(f"pyswarm-names: failed to receive sockets: {error}\nThis program must be started by pyswarmd.")
     logging.configure(component="names")
     # Each forwarded query needs one socket per upstream server.
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     repair_timeouts()
     asyncio.run(serve(paths, sockets))
 

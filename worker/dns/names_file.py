@@ -1,8 +1,8 @@
 """The names file, through which the worker feeds `pyswarm-names`: a snapshot followed by changes (records.py).
 
 The worker appends, and occasionally replaces the file with a compacted one. The server checks it before each query, so
-the two need no other communication, and either keeps working without the other. It is never synced, since it lasts only
-until a boot.
+the two need no other communication, and either keeps working without the other. It is never synced, since it does not
+outlive a reboot.
 """
 
 import os
@@ -23,18 +23,18 @@ SLACK_BYTES = 64 * 1024
 
 
 class Writer:
-    """`everything` returns the records of a complete snapshot."""
+    """`all_records` returns the records of a complete snapshot."""
 
-    def __init__(self, path: Path, everything: Callable[[], Iterable[Record]]) -> None:
+    def __init__(self, path: Path, all_records: Callable[[], Iterable[Record]]) -> None:
         self._path = path
         self._temporary = path.with_suffix(".new")
-        self._everything = everything
+        self._all_records = all_records
         self._file: BinaryIO | None = None
         self._id = ""
         self._bytes_until_compaction = 0
 
     def append(self, changes: Iterable[Record]) -> None:
-        """Append the changes to `everything`. Raises OSError; the next call then writes what was missed."""
+        """Append changes to the file. Raises OSError; the next call then writes what was missed."""
         if self._file is None or not os.fstat(self._file.fileno()).st_nlink:
             self.replace()
             return
@@ -53,7 +53,7 @@ class Writer:
 
     def replace(self, *, continues: str = "") -> None:
         self.close()
-        lines = records.to_lines(self._everything())
+        lines = records.to_lines(self._all_records())
         self._id, self._bytes_until_compaction = os.urandom(8).hex(), len(lines) + SLACK_BYTES
         self._path.parent.mkdir(parents=True, exist_ok=True)
         with open_atomic(self._path, sync=Sync.NONE, mode=0o600, temporary=self._temporary) as file:

@@ -33,10 +33,10 @@ ACCEPT_RETRY_SECONDS = 0.1
 DEFAULT_POLICY = ForwardPolicy(0.3, 4.0, wire.SERVFAIL)
 """Resolvers give up after five seconds."""
 SINGLE_LABEL_POLICY = ForwardPolicy(0.3, 2.0, wire.SERVFAIL)
-"""Such a name is most likely a service that does not exist yet."""
+"""A single-label name is most likely a service that does not exist yet."""
 SEARCH_DOMAIN_POLICY = ForwardPolicy(0.0, 0.25, wire.NXDOMAIN)
-"""A local name with a search domain appended. A host of that name may exist, and the domain's server is near; more
-likely a resolver tries this first, and falls back to the local name after NXDOMAIN.
+"""For a local name with a search domain appended. A host of that name may exist, and the domain's server is close by.
+More likely, a resolver tries this name first and falls back to the local name after NXDOMAIN.
 """
 SEARCH_SECONDS = 1.0
 """For this long after an empty answer, the same question with a search domain counts as the resolver's next try."""
@@ -53,8 +53,8 @@ class DnsServer:
         self._file = Reader(names_file)
         self._host_resolver = HostResolver(resolver_file)
         self._flood_filter = FloodFilter(datagrams)
-        self._forwarded = Quota(each=256, total=1_024)
-        self._connections = Quota(each=64, total=512)
+        self._forwarded = Quota(per_client=256, total=1_024)
+        self._connections = Quota(per_client=64, total=512)
         self._answered_empty: dict[tuple[str, bytes, int], float] = {}
         self._none_forwarded = asyncio.Event()
         self._none_forwarded.set()
@@ -62,8 +62,8 @@ class DnsServer:
 
     async def run(self) -> None:
         """Answer until cancelled."""
-        for each in (self._datagrams, self._listener):
-            each.setblocking(False)
+        for sock in (self._datagrams, self._listener):
+            sock.setblocking(False)
         try:
             async with asyncio.TaskGroup() as group:
                 self._loop.add_reader(self._datagrams.fileno(), self._read_datagrams, group)
@@ -154,10 +154,10 @@ class DnsServer:
         client = self._file.zone().client(source)
         if client is None or not question.is_internet:
             return wire.answer(question, wire.REFUSED)
-        decided = answers.decide(client, question.name, question.kind)
-        if decided is None:
+        answer = answers.decide(client, question.name, question.kind)
+        if answer is None:
             return self._prepare_forward(client, source, question, message, is_stream=is_stream)
-        code, kind, values = decided
+        code, kind, values = answer
         if not values:
             if len(self._answered_empty) >= EMPTY_ANSWERS_MAX:
                 self._answered_empty.clear()
@@ -179,8 +179,8 @@ class DnsServer:
             return wire.answer(question, wire.NXDOMAIN)
         policy = DEFAULT_POLICY if b"." in question.name else SINGLE_LABEL_POLICY
         domains = [normalize_name(domain) for domain in client.admitted.dns_search] or self._host_resolver.search
-        if ours := answers.strip_search_domain(client, question.name, domains):
-            answered_at = self._answered_empty.get((source, ours, question.kind))
+        if local_name := answers.strip_search_domain(client, question.name, domains):
+            answered_at = self._answered_empty.get((source, local_name, question.kind))
             if answered_at is not None and self._loop.time() - answered_at < SEARCH_SECONDS:
                 return wire.answer(question, wire.NXDOMAIN)
             policy = SEARCH_DOMAIN_POLICY
@@ -200,10 +200,10 @@ class DnsServer:
                 self._none_forwarded.set()
 
 
-def _servers_for(client: Client, machine: HostResolver) -> list[Server]:
+def _servers_for(client: Client, host: HostResolver) -> list[Server]:
     """Return the upstream servers. A query must not leave the networks of a container that has only internal ones."""
     admitted = client.admitted
-    own = [Server(each, admitted.namespace if client.has_within(each) else "") for each in admitted.dns_servers]
+    configured = [Server(ip, admitted.namespace if client.has_within(ip) else "") for ip in admitted.dns_servers]
     if all(network.is_internal for network in client.networks):
-        return [server for server in own if server.namespace]
-    return own or [Server(each) for each in machine.servers]
+        return [server for server in configured if server.namespace]
+    return configured or [Server(ip) for ip in host.servers]

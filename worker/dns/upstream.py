@@ -71,13 +71,13 @@ async def forward(
     reply = b""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + policy.total_seconds
-    waiting = list(servers[:SERVERS_MAX])
+    untried = list(servers[:SERVERS_MAX])
     async with asyncio.TaskGroup() as group:
         pending: set[asyncio.Task[bytes]] = set()
-        while (waiting or pending) and not _is_conclusive(reply) and (left := deadline - loop.time()) > 0:
-            if waiting:
-                pending.add(group.create_task(_query(waiting.pop(0), question, message, is_stream=is_stream)))
-            seconds = min(left, policy.next_seconds) if waiting else left
+        while (untried or pending) and not _is_conclusive(reply) and (remaining := deadline - loop.time()) > 0:
+            if untried:
+                pending.add(group.create_task(_query(untried.pop(0), question, message, is_stream=is_stream)))
+            seconds = min(remaining, policy.next_seconds) if untried else remaining
             done, pending = await asyncio.wait(pending, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
             reply = max(*(task.result() for task in done), reply, b"", key=lambda r: (_is_conclusive(r), bool(r)))
         for task in pending:
@@ -96,13 +96,13 @@ async def _query(server: Server, question: wire.Question, message: bytes, *, is_
     message = os.urandom(2) + message[2:]
     kind = socket.SOCK_STREAM if is_stream else socket.SOCK_DGRAM
     try:
-        family, *_, where = socket.getaddrinfo(server.address.encode(), 53, type=kind, flags=socket.AI_NUMERICHOST)[0]
+        family, *_, address = socket.getaddrinfo(server.address.encode(), 53, type=kind, flags=socket.AI_NUMERICHOST)[0]
         with _new_socket(family, kind, server.namespace) as sock:
             sock.setblocking(False)
             if is_stream:
-                await asyncio.get_running_loop().sock_connect(sock, where)
+                await asyncio.get_running_loop().sock_connect(sock, address)
                 return await _over_tcp(sock, question, message)
-            sock.connect(where)
+            sock.connect(address)
             return await _over_udp(sock, question, message)
     except (OSError, EOFError) as error:
         log.debug("an upstream DNS server is unreachable", server=server.address, reason=error)

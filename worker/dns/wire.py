@@ -85,25 +85,25 @@ def read_question(message: bytes) -> Question:
 
 def _question_in(message: bytes, additional: int) -> Question:
     labels = []
-    at = _HEADER.size
-    while length := message[at]:
+    offset = _HEADER.size
+    while length := message[offset]:
         # A compression pointer is invalid here: no name precedes the question.
-        if length > _LABEL_BYTES or at + length + 2 - _HEADER.size > _NAME_BYTES:
+        if length > _LABEL_BYTES or offset + length + 2 - _HEADER.size > _NAME_BYTES:
             raise ValueError("invalid name")
         # A dot within a label must not be mistaken for a label separator.
-        labels.append(message[at + 1 : at + 1 + length].replace(b".", b"\\."))
-        at += length + 1
-    kind, group = _TYPE_AND_CLASS.unpack_from(message, at + 1)
-    at += 1 + _TYPE_AND_CLASS.size
+        labels.append(message[offset + 1 : offset + 1 + length].replace(b".", b"\\."))
+        offset += length + 1
+    kind, qclass = _TYPE_AND_CLASS.unpack_from(message, offset + 1)
+    offset += 1 + _TYPE_AND_CLASS.size
     edns_bytes = version = 0
-    # A signature may follow or replace it; that is left to the upstream server.
-    if additional and message[at] == 0:
-        record, size, ttl, length = _RECORD.unpack_from(message, at + 1)
-        if at + _OWN_OPT_BYTES + length > len(message):
+    # A signature may follow or replace the OPT record; that is left to the upstream server.
+    if additional and message[offset] == 0:
+        record, size, ttl, length = _RECORD.unpack_from(message, offset + 1)
+        if offset + _OWN_OPT_BYTES + length > len(message):
             raise ValueError("truncated record")
         if record == _OPT:
             edns_bytes, version = max(size, PLAIN_BYTES), ttl >> 16 & 0xFF
-    question = Question(b".".join(labels).lower(), kind, group == INTERNET, message[:at], edns_bytes)
+    question = Question(b".".join(labels).lower(), kind, qclass == INTERNET, message[:offset], edns_bytes)
     if version:
         raise Unanswerable(answer(question, BADVERS))
     return question

@@ -28,7 +28,7 @@ class Service(NamedTuple):
     id: str
     stack: str
     names: tuple[bytes, ...]
-    """Its own first."""
+    """The service's own name comes first."""
     virtual_address: bytes
     ready_aliases: tuple[bytes, ...]
     task_aliases: tuple[bytes, ...]
@@ -191,10 +191,10 @@ class Zone:
     def _put_service(self, network: Network, record: records.Service) -> None:
         address = IPv4Address(record.virtual_address).packed if record.virtual_address else b""
         _drop_service(network, record.id)
-        names, ready, of_tasks = map(
+        names, ready, task_aliases = map(
             _names, ([record.name, *record.aliases], record.ready_aliases, record.task_aliases)
         )
-        service = Service(record.id, record.stack, names, address, ready, of_tasks)
+        service = Service(record.id, record.stack, names, address, ready, task_aliases)
         network.services[service.id] = service
         if address:
             network.service_at[address] = service

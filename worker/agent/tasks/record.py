@@ -109,7 +109,7 @@ class TaskRecord:
         log_at_level("task state changed", task=self.task_id, state=state.name.lower(), **details)
 
     def report_wait_reason(self, reason: StateReason) -> None:
-        """Report what the task is waiting for in its current state. Not journaled: a restarted agent detects it again."""
+        """Report what the task is waiting for in its current state. Not journaled: a new agent detects it again."""
         status = replace(self.status, message=_message_text(self.state, reason), err="", reason=reason)
         self.accepted = replace(self.accepted, status=status)
         self._report(self.task_id, status)

@@ -1,7 +1,7 @@
 """Report what a task is waiting for, at a limited rate. The readers are in `rules/task_waits.py`.
 
 Every report is a Raft write, and thousands of nodes may pull at once. So a short wait is never reported, a long one
-ever less often, and all reports of a node become rarer the more of its tasks are waiting.
+less and less often, and all reports of a node become rarer the more of its tasks are waiting.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ TASKS_AT_FULL_RATE: Final = 8
 INTERVAL_SECONDS_MAX: Final = 60.0
 
 WaitReason = Why | Callable[[], Why]
-"""A string, or a function that is called for each report if the reason changes, as a pull's byte count does."""
+"""A reason, or a function that is called for each report if the reason changes, as a pull's byte count does."""
 
 
 class WaitReporter:
@@ -33,10 +33,10 @@ class WaitReporter:
         self._reason: WaitReason = ""
         self._timer: asyncio.TimerHandle | None = None
         self._started_at = 0.0
-        self._most_bytes = 0
+        self._peak_bytes = 0
 
     def begin(self, reason: WaitReason) -> None:
-        """Note what the task is waiting for from now on. Repeating the current reason changes nothing."""
+        """Record what the task is now waiting for. Repeating the current reason changes nothing."""
         if reason == self._reason:
             return
         self.end()
@@ -66,15 +66,15 @@ class WaitReporter:
         status = self._status()
         if status.state in PHASES:
             reason = as_wait(self._reason() if callable(self._reason) else self._reason)
-            if _is_worth_reporting(reason, status, self._most_bytes):
+            if _is_worth_reporting(reason, status, self._peak_bytes):
                 self._report(reason)
-            self._most_bytes = max(self._most_bytes, pulled_bytes(reason))
+            self._peak_bytes = max(self._peak_bytes, pulled_bytes(reason))
         now = asyncio.get_running_loop().time()
         self._schedule(now, report_interval_seconds(now - self._started_at))
 
 
-def _is_worth_reporting(reason: StateReason, status: TaskStatus, most_bytes: int) -> bool:
+def _is_worth_reporting(reason: StateReason, status: TaskStatus, peak_bytes: int) -> bool:
     """An error stays until a retry gets further than any attempt before it: retrying alone is not progress."""
     if not status.err:
         return reason != task_reason(status)
-    return pulled_bytes(reason) > most_bytes
+    return pulled_bytes(reason) > peak_bytes

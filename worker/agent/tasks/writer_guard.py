@@ -22,7 +22,7 @@ from pyswarm.worker.agent.tasks.journal import Accepted
 class WriterGuard:
     """A container counts as a writer from when its task may start it until the runtime reports that it has stopped.
 
-    A task with companions counts until it ends, since none of its containers may be running between two of them. Each
+    A task with companions counts until it ends, since there are moments when none of its containers runs. Each
     of its live containers also counts by itself, under the writer id `TASKID/NAME`.
     """
 
@@ -67,7 +67,7 @@ class WriterGuard:
                 self._activate(self._tasks[task.id])
 
     def unassign(self, task_id: str) -> None:
-        """The managers have forgotten the task, so it is being stopped."""
+        """Mark a task as stopping, because the managers have deleted it."""
         if (writer := self._tasks.get(task_id)) is not None:
             self._tasks[task_id] = writer._replace(is_stopping=True, is_removed=True)
 
@@ -117,5 +117,5 @@ def _container_writer(container: pb.Container) -> Writer:
 
 def _wait_reason(claim: Claim, holder: Writer) -> str:
     storage = f"exclusive {claim.label}" if claim.is_exclusive else claim.label
-    who = f"task {holder.id} of service {holder.service}" if holder.service else f"container {holder.id[:12]}"
-    return f"waits for {storage}: {who} {'is still stopping' if holder.is_stopping else 'has it mounted for writing'}"
+    owner = f"task {holder.id} of service {holder.service}" if holder.service else f"container {holder.id[:12]}"
+    return f"waits for {storage}: {owner} {'is still stopping' if holder.is_stopping else 'has it mounted for writing'}"

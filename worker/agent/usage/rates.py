@@ -39,7 +39,7 @@ def container_reading(container: runtime_pb2.Container, stats: runtime_pb2.Conta
 def extend_window(window: Sequence[Reading], reading: Reading) -> tuple[Reading, ...]:
     """Return the readings of about the last `MEAN_SECONDS`, ending with the new one. Rates need two of them.
 
-    If a counter has gone back, as when an interface is removed, the window starts again.
+    If a counter has decreased, as when an interface is removed, the window starts again.
     """
     if not window or not _follows(window[-1], reading):
         return (reading,)
@@ -48,7 +48,7 @@ def extend_window(window: Sequence[Reading], reading: Reading) -> tuple[Reading,
 
 
 def _follows(before: Reading, after: Reading) -> bool:
-    earlier, later = ((each.cpu_seconds, *each.stalled_seconds, *each.network_bytes) for each in (before, after))
+    earlier, later = ((r.cpu_seconds, *r.stalled_seconds, *r.network_bytes) for r in (before, after))
     if after.at <= before.at or len(earlier) != len(later):
         return False
     return all(old <= new for old, new in zip(earlier, later, strict=True))

@@ -32,7 +32,7 @@ from pyswarm.worker.agent.usage.rates import (
 log = get_logger(__name__)
 
 FIRST_SAMPLE_SECONDS: Final = 1.0
-"""Between the first two readings after the agent's start."""
+"""The interval between the first two readings after the agent starts."""
 
 DISK_WAIT_SECONDS: Final = 1.0
 
