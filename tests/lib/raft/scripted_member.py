@@ -195,8 +195,8 @@ class ScriptedMember:
     def run_in_thread(self, work: Callable[[], None]) -> None:
         work()
 
-    def replace_snapshot(self, why: Exception) -> None:
-        raise why
+    def replace_snapshot(self, error: Exception) -> None:
+        raise error
 
     def install(self, header: SnapshotHeader, writer: SnapshotWriter) -> None:
         """Remember it: how it is restored is not the guard's matter."""
