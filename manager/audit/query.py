@@ -102,11 +102,11 @@ class AuditQuery:
                     for span in response.spans:
                         yield span
         except TimeoutError:
-            reason = f"no answer within {ANSWER_SECONDS:g} s"
+            cause = f"no answer within {ANSWER_SECONDS:g} s"
         except SwarmError as error:
-            reason = "it runs an older version" if error.reason == Reason.UNKNOWN_METHOD else error.message
+            cause = "it runs an older version" if error.reason == Reason.UNKNOWN_METHOD else error.message
         self.warn(
-            f"cannot read the audit log of manager {source.name}, so the requests that it refused are missing: {reason}",
+            f"cannot read the audit log of manager {source.name}, so the requests that it refused are missing: {cause}",
             subject=source.raft_id,
         )
 
