@@ -37,13 +37,11 @@ def machine_findings(facts: Facts) -> Iterator[Finding]:
     machine = facts.machine
     if not machine.is_root:
         yield Finding("root", "warning", "not running as root: the node and firewalls were not checked", "Use sudo.")
+    free_space = "; ".join(f"{disk.free_bytes / 1024**3:.1f} GiB free at {disk.path}" for disk in machine.disks)
     checks: Iterable[tuple[Finding, Iterable[Finding]]] = (
         (Finding("kernel", "ok", f"Linux {machine.kernel}"), _kernel(machine)),
         (Finding("cgroups", "ok", "memory, cpu and pids can be limited"), _cgroups(machine)),
-        (
-            Finding("disk", "ok", _free_space(machine)),
-            (finding for disk in machine.disks for finding in _disk(disk, facts)),
-        ),
+        (Finding("disk", "ok", free_space), (finding for disk in machine.disks for finding in _disk(disk, facts))),
         (
             Finding("names", "ok", f"{machine.hostname} uses the name servers {', '.join(machine.dns_servers)}"),
             _names(machine),
@@ -92,10 +90,6 @@ def _cgroups(machine: Machine) -> Iterator[Finding]:
             "Mount cgroup v2 on /sys/fs/cgroup, and remove cgroup_disable= from the kernel command line; a Raspberry "
             "Pi needs cgroup_enable=memory there.",
         )
-
-
-def _free_space(machine: Machine) -> str:
-    return "; ".join(f"{disk.free_bytes / 1024**3:.1f} GiB free at {disk.path}" for disk in machine.disks)
 
 
 def _disk(disk: Disk, facts: Facts) -> Iterator[Finding]:

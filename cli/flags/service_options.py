@@ -203,10 +203,7 @@ _SHARED: tuple[Decorator, ...] = (
     _single("--cron-keep-failed", kind=COUNT, text="Number of failed runs to keep besides the last run (default 1)"),
     _switch("--cron-suspend", "Suspend the schedule"),
     _single("--max-concurrent", kind=COUNT, text="Number of job tasks to run concurrently (default all)"),
-    _single(
-        "--log-driver",
-        text=f"Logging driver for the service: {', '.join(LOG_DRIVERS)} (default: each node's)",
-    ),
+    _single("--log-driver", text=f"Logging driver for the service: {', '.join(LOG_DRIVERS)} (default: each node's)"),
     _repeatable("--log-opt", text="Logging driver options", metavar="NAME=VALUE"),
     _single(
         "--endpoint-mode",

@@ -6,6 +6,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.health import with_health
@@ -37,11 +38,9 @@ from pyswarm.proto.model.spec import (
     GlobalJob,
     GlobalMode,
     LogDriver,
-    MoveConfig,
     Placement,
     ReplicatedJob,
     ReplicatedMode,
-    RestartPolicy,
     SecretReference,
     ServiceMode,
     ServiceSpec,
@@ -51,10 +50,7 @@ from pyswarm.proto.model.spec import (
 from pyswarm.proto.model.states import UpdateOrder
 
 Flags = Mapping[str, Any]
-T = TypeVar("T")
-S = TypeVar(
-    "S", ContainerSpec, Resources, RestartPolicy, Placement, UpdateConfig, EndpointSpec, MoveConfig, CronSchedule
-)
+S = TypeVar("S", bound=Struct)
 
 
 def new_spec(
@@ -226,11 +222,7 @@ def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | Non
 
 def _job_size(job: ReplicatedJob, flags: Flags) -> ReplicatedJob:
     """Resize a job. Its concurrency is unchanged unless the flags set it."""
-    total, concurrent = flags.get("replicas"), flags.get("max_concurrent")
-    return ReplicatedJob(
-        max_concurrent=job.max_concurrent if concurrent is None else concurrent,
-        total_completions=job.total_completions if total is None else total,
-    )
+    return _with_overrides(job, max_concurrent=flags.get("max_concurrent"), total_completions=flags.get("replicas"))
 
 
 def scaled(spec: ServiceSpec, replicas: int) -> ServiceSpec:

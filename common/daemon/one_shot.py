@@ -25,8 +25,7 @@ def run(work: Work, *, description: str, makes_a_node: bool = False) -> NoReturn
     """Print the result or error of `work`, and exit. With `makes_a_node`, an invalid `config.toml` is an error."""
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--root", default=None, help="root directory for state and sockets (PYSWARM_ROOT, /)")
-    arguments = parser.parse_args()
-    paths = NodePaths.from_environment(arguments.root)
+    paths = NodePaths.from_environment(parser.parse_args().root)
     try:
         options = _options(sys.stdin.read())
         if makes_a_node:

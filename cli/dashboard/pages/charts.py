@@ -113,7 +113,7 @@ def _percentage(ratio: float) -> str:
 
 
 def _runs(samples: Sequence[Point], step_seconds: float) -> Iterator[list[Point]]:
-    """Yield the runs of consecutive samples."""
+    """Split the samples at each gap."""
     run: list[Point] = []
     for sample in samples:
         if run and sample[0] - run[-1][0] > _GAP_STEPS * step_seconds:

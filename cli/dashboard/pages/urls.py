@@ -22,17 +22,8 @@ PageName = Literal[
     "unknown",
 ]
 
-_LISTS: Final[dict[str, PageName]] = {
-    "": "overview",
-    "services": "services",
-    "routes": "routes",
-    "nodes": "nodes",
-    "volumes": "volumes",
-    "resources": "resources",
-    "events": "events",
-    "audit": "audit",
-    "search": "search",
-}
+_LIST_PAGES: tuple[PageName, ...] = ("services", "routes", "nodes", "volumes", "resources", "events", "audit", "search")
+_LISTS: Final[dict[str, PageName]] = {"": "overview", **{page: page for page in _LIST_PAGES}}
 _DETAILS: Final[dict[str, PageName]] = {"services": "service", "tasks": "task", "nodes": "node", "configs": "config"}
 _PAGE_DIGITS_MAX: Final = 6
 

@@ -4,7 +4,7 @@ from msgspec.structs import asdict
 
 from pyswarm.cli.view.pretty import Field, render_fields
 from pyswarm.cli.view.services.ports import route_url
-from pyswarm.cli.view.services.service_rows import job_total, mode_name, ports_of
+from pyswarm.cli.view.services.service_rows import job_total, ports_of
 from pyswarm.common.docker_api.cluster.service_json import move_order
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.rules.windows import is_drive_path
@@ -40,7 +40,7 @@ def service_fields(service: Service, *, now: float, replicas: int | None = None)
         ("ID", service.id),
         ("Name", spec.name),
         ("Labels", dict(sorted(spec.labels.items()))),
-        ("Service Mode", mode_name(spec).title()),
+        ("Service Mode", spec.mode.name.title()),
         ("Replicas", str(replicas) if spec.mode.replicated is not None else ""),
         ("Autoscale", format_autoscale(spec.autoscale) if spec.autoscale is not None else ""),
         ("Max Concurrent", str(spec.mode.replicated_job.max_concurrent) if spec.mode.replicated_job else ""),

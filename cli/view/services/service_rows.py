@@ -35,7 +35,7 @@ def service_row(row: ServiceRow, *, no_trunc: bool = False) -> Row:
     return {
         "ID": service.id if no_trunc else service.id[:SHORT_ID],
         "Name": service.spec.name,
-        "Mode": mode_name(service.spec).replace("-", " "),
+        "Mode": service.spec.mode.name.replace("-", " "),
         "Replicas": replicas,
         "Image": without_digest(service.spec.task_template.container_spec.image),
         "Ports": ", ".join(
@@ -48,10 +48,6 @@ def stack_rows(services: Sequence[ServiceRow]) -> list[Row]:
     """Return one row for each stack that any service belongs to."""
     counts = Counter(row.service.stack for row in services if row.service.stack)
     return [{"Name": name, "Services": str(counts[name]), "Orchestrator": "Swarm"} for name in sorted(counts)]
-
-
-def mode_name(spec: ServiceSpec) -> str:
-    return spec.mode.name
 
 
 def job_total(spec: ServiceSpec) -> int | None:
