@@ -38,17 +38,15 @@ class NodeVolumes:
         with disk_errors("list the volumes", self._volumes.root):
             stored = await asyncio.to_thread(self._volumes.all)
         users = self._users()
-        return [
-            *(self._named_volume_message(volume, users) for volume in stored),
-            *map(_anonymous_volume_message, self._anonymous_volumes()),
-        ]
+        named = [self._named_message(volume, users) for volume in stored]
+        return [*named, *map(_anonymous_message, self._anonymous_volumes())]
 
     def _users(self) -> dict[str, list[str]]:
         """Return the containers that use each volume. Once a volume is in the pool, its old directory is unused."""
         records = (entry.record for entry in self._inventory)
         return containers_by_volume(records, lambda mount: not self._volumes.is_in_pool(mount))
 
-    def _named_volume_message(self, volume: Volume, users: Mapping[str, Sequence[str]]) -> pb.Volume:
+    def _named_message(self, volume: Volume, users: Mapping[str, Sequence[str]]) -> pb.Volume:
         return pb.Volume(
             name=volume.name,
             created_at=volume.created_at,
@@ -81,7 +79,7 @@ class NodeVolumes:
             except SwarmError:
                 await asyncio.to_thread(self._volumes.erase, self._volumes.unlink(request.name))
                 raise
-        return self._named_volume_message(volume, self._users())
+        return self._named_message(volume, self._users())
 
     async def remove(self, name: str) -> None:
         """Remove a volume and wait until its files are gone. Raises NotFound, or FailedPrecondition if it is in use."""
@@ -119,7 +117,7 @@ class NodeVolumes:
             log.warning("failed to record a volume's removal; a new service may wait for it", volume=name, error=error)
 
 
-def _anonymous_volume_message(volume: AnonymousVolume) -> pb.Volume:
+def _anonymous_message(volume: AnonymousVolume) -> pb.Volume:
     return pb.Volume(
         name=volume.name,
         created_at=volume.record.created.created_at,

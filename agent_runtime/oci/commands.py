@@ -48,7 +48,7 @@ def run(arguments: argparse.Namespace, messages: Messages) -> int:
     elif command == "delete":
         _delete(root, arguments, messages)
     else:
-        return _run_container_command(root, root.load(arguments.id), arguments, messages)
+        return _dispatch(root, root.load(arguments.id), arguments, messages)
     return 0
 
 
@@ -67,9 +67,7 @@ def _enter_user_namespace(root: StateRoot, arguments: argparse.Namespace) -> Non
             rootless.enter_existing(container.pid)
 
 
-def _run_container_command(
-    root: StateRoot, container: Container, arguments: argparse.Namespace, messages: Messages
-) -> int:
+def _dispatch(root: StateRoot, container: Container, arguments: argparse.Namespace, messages: Messages) -> int:
     command = arguments.command
     if command == "start":
         lifecycle.start(root, container, messages.warn)

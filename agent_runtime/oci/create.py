@@ -40,7 +40,7 @@ from pyswarm.agent_runtime.oci.messages import timestamp
 from pyswarm.agent_runtime.oci.prepare import OpenDescriptors, host_id_of, open_all, rootfs_path, with_cgroup_mounts
 from pyswarm.agent_runtime.oci.rootless import without_user_namespace
 from pyswarm.agent_runtime.oci.state import Container, StateRoot
-from pyswarm.agent_runtime.oci.status import CREATED, CREATING, oci_state, owner
+from pyswarm.agent_runtime.oci.status import CREATED, CREATING, STOPPED, oci_state, owner
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 
 _MAX_CONFIG_BYTES = 16 * 1024 * 1024
@@ -177,13 +177,11 @@ class _Creator:
         cgroup_files = [Path(file) for file in self.cgroup.cgroups.attach_files(self.cgroup.name)]
         handover = of_command_line(spec, cgroup_files=len(cgroup_files), in_user_namespace=in_user_namespace())
         opened = OpenDescriptors(self.stack)
-        state_dir = self.root.directory(self.options.id)
-        open_all(
-            spec, Path(self.container.bundle), Path(self.container.rootfs), cgroup_files, handover, opened, state_dir
-        )
+        bundle, rootfs = Path(self.container.bundle), Path(self.container.rootfs)
+        open_all(spec, bundle, rootfs, cgroup_files, handover, opened, self.root.directory(self.options.id))
         spec = self._complete_from_rootfs(spec, opened.by_name["rootfs"])
         report, sync = self._open_pipes(opened)
-        initial_mounts = HostMounts(None if self.options.pivot else kernel_mounts_outside(Path(self.container.rootfs)))
+        initial_mounts = HostMounts(None if self.options.pivot else kernel_mounts_outside(rootfs))
         program = compile_container(
             spec, handover, initial_mounts, seccomp=seccomp_filter(self.spec.linux.seccomp, self.root.filters),
             is_directory=frozenset(opened.directories), new_keyring=self.options.new_keyring,
@@ -234,17 +232,15 @@ class _Creator:
         return report, parent_end
 
     def _run_hooks(self, container: Container, child: Child) -> None:
-        state, spec_hooks = oci_state(container, CREATING), self.spec.hooks
+        state, config = oci_state(container, CREATING), self.spec.hooks
         self.root.hooks_begun(container.id).touch()
-        self.undo.callback(
-            hooks.run_and_warn, "poststop", spec_hooks.poststop, oci_state(container, "stopped"), self.warn
-        )
+        self.undo.callback(hooks.run_and_warn, "poststop", config.poststop, oci_state(container, STOPPED), self.warn)
         # The order is the specification's; prestart hooks get the status `created`, as with runc and crun.
-        hooks.run_hooks("prestart", spec_hooks.prestart, oci_state(container, CREATED))
-        hooks.run_hooks("createRuntime", spec_hooks.create_runtime, state)
+        hooks.run_hooks("prestart", config.prestart, oci_state(container, CREATED))
+        hooks.run_hooks("createRuntime", config.create_runtime, state)
         # Before pivot_root: the host's files are visible, and the container's are at its rootfs path.
         hooks.run_inside(
-            "createContainer", spec_hooks.create_container, state,
+            "createContainer", config.create_container, state,
             pidfd=child.pidfd, cwd=container.rootfs, env=self.spec.process.env,
         )  # fmt: skip
 

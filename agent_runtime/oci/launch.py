@@ -117,9 +117,7 @@ def synchronize(
     *,
     until_executed: bool = False,
 ) -> None:
-    """Handle the child's requests until it is ready or executes its program. Raises StartFailed, and whatever a handler
-    raises.
-    """
+    """Serve the child's requests until it is ready or calls execve. Raises StartFailed, or a handler's error."""
     poll = select.poll()
     poll.register(sync, select.POLLIN)
     poll.register(report, select.POLLIN)

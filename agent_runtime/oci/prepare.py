@@ -121,9 +121,7 @@ def open_all(
     opened: OpenDescriptors,
     state_dir: Path,
 ) -> None:
-    """Open everything but the pipes. `state_dir` exists for the container's lifetime. Raises OSError, or InvalidConfig
-    naming the field.
-    """
+    """Open everything but the pipes. `state_dir` lasts as long as the container. Raises InvalidConfig, OSError."""
     with in_its_mount_namespace(spec):
         opened.add("rootfs", _clone_rootfs(rootfs, spec.linux.rootfs_propagation))
         _open_sources(spec, bundle, opened)

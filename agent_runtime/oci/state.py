@@ -85,28 +85,26 @@ class StateRoot:
                 raise AlreadyExists(
                     f"container with id {container.id} already exists", remedy=f"Delete it: `delete {container.id}`."
                 ) from None
-            claim_fd = os.open(self._claim_file(container.id), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-            fcntl.lockf(claim_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            os.write(claim_fd, msgspec.json.encode(container))
+            fd = os.open(self._claim_file(container.id), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.write(fd, msgspec.json.encode(container))
         try:
             yield self.directory(container.id)
         finally:
-            os.close(claim_fd)
+            os.close(fd)
 
     @contextmanager
     def abandoned(self, container_id: str) -> Iterator[Container | None]:
         """Lock an id whose creator was killed, and yield what it was creating. Yields None if it is not abandoned."""
-        claim_fd = -1
+        fd = -1
         if is_id(container_id) and self.directory(container_id).is_dir():
             with self._claims_lock():
-                claim_fd = self._take_abandoned(container_id)
+                fd = self._take_abandoned(container_id)
         try:
-            yield (
-                None if claim_fd < 0 else _decode_claim(container_id, os.pread(claim_fd, os.fstat(claim_fd).st_size, 0))
-            )
+            yield (None if fd < 0 else _decode_claim(container_id, os.pread(fd, os.fstat(fd).st_size, 0)))
         finally:
-            if claim_fd >= 0:
-                os.close(claim_fd)
+            if fd >= 0:
+                os.close(fd)
 
     def _take_abandoned(self, container_id: str) -> int:
         """Lock and return the descriptor of an abandoned claim; -1 if there is none."""
@@ -114,18 +112,18 @@ class StateRoot:
             return -1
         try:
             # A creator that was killed between its first two steps has no file yet.
-            claim_fd = os.open(self._claim_file(container_id), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            fd = os.open(self._claim_file(container_id), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except FileNotFoundError:
             return -1
         try:
-            fcntl.lockf(claim_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            os.close(claim_fd)
+            os.close(fd)
             return -1
         if (self.directory(container_id) / "state.json").exists():
-            os.close(claim_fd)
+            os.close(fd)
             return -1  # the creation has just completed
-        return claim_fd
+        return fd
 
     @contextmanager
     def _claims_lock(self) -> Iterator[None]:

@@ -44,7 +44,7 @@ class Pool:
         self.storage = storage
         self.root = storage.root
         self._tasks = tasks
-        # A separate thread pool, so that a stalled disk cannot delay container starts, and image pulls cannot prolong a
+        # A separate thread pool, so that a stalled disk cannot delay container starts, and pulls cannot extend a
         # freeze.
         self._threads = ThreadPoolExecutor(_THREADS_MAX, "pool")
         self._is_open = False

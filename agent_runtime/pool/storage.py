@@ -192,18 +192,16 @@ class DedicatedPool:
         return path_exists(self.root)
 
     def mount(self) -> None:
-        mount_point = self.root.parent.resolve()
+        path = self.root.parent.resolve()
         if path_exists(self._image):
             raise FailedPrecondition(
                 f"`volumes.pool` is set, but this node already has the pool {self._image}",
                 remedy="Remove the setting. To change pools, first move the volumes away and delete that file.",
             )
-        if not (
-            mount_point.is_mount() and btrfs.is_btrfs(mount_point) and os.statvfs(mount_point).f_flag & os.ST_NODEV
-        ):
+        if not (path.is_mount() and btrfs.is_btrfs(path) and os.statvfs(path).f_flag & os.ST_NODEV):
             raise FailedPrecondition(
-                f"`volumes.pool` names {mount_point}, which is not a btrfs mount with the option nodev",
-                remedy=f"Mount it: `mount -t btrfs -o noatime,nodev DEVICE {mount_point}`.",
+                f"`volumes.pool` names {path}, which is not a btrfs mount with the option nodev",
+                remedy=f"Mount it: `mount -t btrfs -o noatime,nodev DEVICE {path}`.",
             )
         self.root.mkdir(mode=0o700, exist_ok=True)
         btrfs.enable_quotas(self.root)

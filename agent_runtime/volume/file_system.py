@@ -15,9 +15,7 @@ from pyswarm.common.specs.volume_options import binds
 
 _NFS: Final = frozenset({"nfs", "nfs4"})
 _CIFS: Final = frozenset({"cifs", "smb3"})
-_FSTAB_ONLY_OPTIONS: Final = frozenset(
-    {"auto", "noauto", "nofail", "_netdev", "user", "nouser", "users", "owner", "group"}
-)
+_FSTAB_ONLY: Final = frozenset({"auto", "noauto", "nofail", "_netdev", "user", "nouser", "users", "owner", "group"})
 """Options that mount(8) does not pass to the kernel."""
 
 _DEFAULT_VERSIONS: Final = {"nfs": "vers=3", "nfs4": "vers=4"}
@@ -52,15 +50,9 @@ def file_system_of(options: Mapping[str, str], address_of: Callable[[str], str])
     attributes = parsed.attributes.set
     if binds(options):
         return FileSystem("", source, attributes=attributes, recursive="rbind" in parsed.own)
-    data = [
-        option
-        for option in parsed.data
-        if option not in _FSTAB_ONLY_OPTIONS and not option.startswith(("x-", "comment="))
-    ]
+    data = [option for option in parsed.data if option not in _FSTAB_ONLY and not option.startswith(("x-", "comment="))]
     if kind in _NFS | _CIFS:
-        data = _with_address(
-            [*_implied_options(kind, data), *data], _server_of(source, is_nfs=kind in _NFS), address_of
-        )
+        data = _with_address([*_defaults(kind, data), *data], _server_of(source, is_nfs=kind in _NFS), address_of)
     if attributes & n.MOUNT_ATTR_RDONLY:
         data.append("ro")  # applies to the superblock, not just this mount; a read-only disk needs it
     return FileSystem(kind, source, tuple(data), attributes)
@@ -73,7 +65,7 @@ def _split(text: str, *, is_cifs: bool) -> list[str]:
     return [*(option for option in _PASSWORD.sub("", text).split(",") if option), *passwords]
 
 
-def _implied_options(kind: str, data: Iterable[str]) -> list[str]:
+def _defaults(kind: str, data: Iterable[str]) -> list[str]:
     """Return the options that are implied by the given ones but must be passed to the kernel explicitly."""
     keys = {option.partition("=")[0] for option in data}
     if kind in _NFS:

@@ -14,9 +14,7 @@ from pyswarm.proto.errors import FailedPrecondition, Unavailable
 
 START_TIMEOUT_SECONDS = 60.0
 UNIT_TIMEOUT_SECONDS = 450.0
-"""How long `systemctl start` may take: the unit waits for the network (up to two minutes on Debian) and allows pyswarmd
-five minutes.
-"""
+"""`systemctl start` waits up to two minutes for the network on Debian, and up to five for pyswarmd."""
 
 UNIT = "pyswarmd.service"
 _SYSTEMD_IS_RUNNING = Path("/run/systemd/system")
@@ -30,11 +28,11 @@ async def ensure_running(settings: Settings) -> None:
         return
     if settings.paths.root == Path("/") and _has_unit():
         await _start_unit()
-        await _wait_until_responding(settings, None, log_hint=f"`journalctl -u {UNIT}`")
+        await _wait_until_responding(settings, None, log=f"`journalctl -u {UNIT}`")
         return
     check_interpreter()
     process = _start_in_background(settings)
-    await _wait_until_responding(settings, process, log_hint=str(settings.paths.logs / "pyswarmd.log"))
+    await _wait_until_responding(settings, process, log=str(settings.paths.logs / "pyswarmd.log"))
 
 
 def _has_unit() -> bool:
@@ -76,23 +74,19 @@ def _start_in_background(settings: Settings) -> "subprocess.Popen[bytes]":
         )
 
 
-async def _wait_until_responding(
-    settings: Settings, process: "subprocess.Popen[bytes] | None", *, log_hint: str
-) -> None:
+async def _wait_until_responding(settings: Settings, process: "subprocess.Popen[bytes] | None", *, log: str) -> None:
     try:
         async with asyncio.timeout(START_TIMEOUT_SECONDS):
             # Poll: asyncio cannot wait for a socket file to appear without a file watch.
             while not await _is_responding(settings):
                 if process is not None and process.poll() is not None:
                     raise Unavailable(
-                        f"pyswarmd exited during startup with exit status {process.returncode}",
-                        remedy=f"See {log_hint}.",
+                        f"pyswarmd exited during startup with exit status {process.returncode}", remedy=f"See {log}."
                     )
                 await asyncio.sleep(0.05)
     except TimeoutError as error:
         raise Unavailable(
-            f"pyswarmd was started but does not answer after {START_TIMEOUT_SECONDS:g} seconds",
-            remedy=f"See {log_hint}.",
+            f"pyswarmd was started but does not answer after {START_TIMEOUT_SECONDS:g} seconds", remedy=f"See {log}."
         ) from error
 
 

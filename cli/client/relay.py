@@ -94,10 +94,7 @@ class RelayStream:
             raise
 
     async def process_outputs(self) -> AsyncIterator[runtime_pb2.ExecOutput]:
-        """For exec and attach: yield `pid`, `stdout` and `stderr`, and finally `end`. Raises like `outputs`.
-
-        Only a detached exec has no `end`.
-        """
+        """For exec and attach: yield `pid`, `stdout`, `stderr`, and `end` unless detached. Raises like `outputs`."""
         async for response in self.outputs():
             yield response.output
             if response.output.HasField("end"):

@@ -35,7 +35,7 @@ from pyswarm.proto.v1 import node_storage_pb2 as pb
 _MAX_CAUSES: Final = 10
 
 
-class _QueryResults(NamedTuple):
+class _Results(NamedTuple):
     """Both lists are sorted by node name."""
 
     reports: list[tuple[Node, pb.NodeStorageReport]]
@@ -73,14 +73,12 @@ def show_disk_usage_of_nodes(settings: Settings, filter_texts: Sequence[str], *,
     _fail_if_incomplete(results)
 
 
-async def _query(
-    settings: Settings, filters: Filters, *, totals: bool = False, volume_sizes: bool = False
-) -> _QueryResults:
+async def _query(settings: Settings, filters: Filters, *, totals: bool = False, volume_sizes: bool = False) -> _Results:
     async with connect(settings) as client:
         selected = [await client.node(name) for name in filters.values("node")] or _native_nodes(await client.nodes())
         nodes = {node.id: node for node in sorted(selected, key=lambda node: natural(node_name(node)))}
         reports, failures = await query_nodes(client.channel, list(nodes), totals=totals, volume_sizes=volume_sizes)
-    return _QueryResults(
+    return _Results(
         [(node, reports[id]) for id, node in nodes.items() if id in reports],
         [(node, failures[id]) for id, node in nodes.items() if id in failures],
     )
@@ -99,7 +97,7 @@ def _native_nodes(nodes: Sequence[Node]) -> list[Node]:
     return [node for node in nodes if not node.description.runtime]
 
 
-def _fail_if_incomplete(results: _QueryResults) -> None:
+def _fail_if_incomplete(results: _Results) -> None:
     """Print the first few causes, then raise an error that names every node without an answer."""
     if not results.failures:
         return

@@ -52,18 +52,14 @@ async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Rep
             is_lost = True
             return None
         listing = await client.tasks(node_ids=[node_id])
-        active = _active_tasks(listing)
+        tasks = _active_tasks(listing)
         report(
-            f"{name}: {len(active)} task{'' if len(active) == 1 else 's'} left"
-            if active
-            else f"{name}: no task is left"
+            f"{name}: {len(tasks)} task{'' if len(tasks) == 1 else 's'} left" if tasks else f"{name}: no task is left"
         )
-        for line in await _wait_reasons(client, active):
+        for line in await _wait_reasons(client, tasks):
             report(line)
         return (
-            WorkInProgress()
-            if await moves.check()
-            else _pending_stops(listing, active, node.spec.drain_timeout_seconds)
+            WorkInProgress() if await moves.check() else _pending_stops(listing, tasks, node.spec.drain_timeout_seconds)
         )
 
     async def remaining_placement() -> RemainingWork | WorkInProgress | None:
@@ -77,10 +73,7 @@ async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Rep
 
 
 async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, notify: Report) -> None:
-    """Return once every one of these tasks has been moved.
-
-    Raises FailedPrecondition when some could not be moved in time and stay where they are.
-    """
+    """Wait until all of these tasks have moved. Raises FailedPrecondition if some could not be moved in time."""
     report = _without_repeats(notify)
     moves = VolumeMoves(client, lambda move: move.reason == "rebalance", report)
 
@@ -203,14 +196,14 @@ async def _pending_placements(client: ControlClient, node_id: str, report: Repor
 
 
 def _volumes_left(moves: VolumeMoves, node_id: str) -> RemainingWork | None:
-    stuck = [report for report in moves.volumes if report.volume.node_id == node_id]
-    if not stuck:
+    left = [report for report in moves.volumes if report.volume.node_id == node_id]
+    if not left:
         return None
     error = FailedPrecondition(
-        f"cluster volumes are still on node {stuck[0].node}: {', '.join(report.volume.name for report in stuck)}",
-        remedy=f"`pyswarm volume move {stuck[0].volume.name}` moves one, or says why it cannot. The node stays drained.",
+        f"cluster volumes are still on node {left[0].node}: {', '.join(report.volume.name for report in left)}",
+        remedy=f"`pyswarm volume move {left[0].volume.name}` moves one, or says why it cannot. The node stays drained.",
     )
-    return RemainingWork(len(stuck), PLACEMENT_SECONDS, error)
+    return RemainingWork(len(left), PLACEMENT_SECONDS, error)
 
 
 def _local_volumes(task: Task, listing: TaskList) -> list[str]:

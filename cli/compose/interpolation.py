@@ -165,7 +165,8 @@ class Interpolation:
             if is_set and value is not None:
                 return value
             reason = self.text(argument, location, depth + 1, is_lenient=True)
-            message = f"required variable {name} is {'not set' if value is None else 'empty'}{f': {reason}' if reason else ''}"
+            state = "not set" if value is None else "empty"
+            message = f"required variable {name} is {state}{f': {reason}' if reason else ''}"
             self._missing.append(failure(location, message, _UNSET_REMEDY))
             return ""
         raise failure(location, f"invalid interpolation: ${{{expression}}}", _REMEDY)

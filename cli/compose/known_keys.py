@@ -233,19 +233,17 @@ IPAM = KnownKeys(frozenset({"driver", "config", "options"}))
 SUBNET = KnownKeys(frozenset({"subnet", "ip_range", "gateway", "aux_addresses"}))
 
 _OWN_ADDRESS = "each task is assigned an address, and is reached by its service's name"
-_INTERFACE_ORDER_REMEDY = (
-    "Remove it: a task's interfaces are numbered from eth0, in the order of their networks' names."
-)
+_ORDER_REMEDY = "Remove it: a task's interfaces are numbered from eth0, in the order of their networks' names."
 
 NETWORK_USE = KnownKeys(
     frozenset({"aliases", "ready_aliases", "task_aliases", "port_map", "driver_opts"}),
     ignored={"ipv4_address": _OWN_ADDRESS, "ipv6_address": _OWN_ADDRESS},
     refused={
         "gw_priority": "Remove it: the default route always goes through the node's bridge.",
-        "interface_name": _INTERFACE_ORDER_REMEDY,
+        "interface_name": _ORDER_REMEDY,
         "link_local_ips": "Remove it: networks are routed, and carry no link-local addresses.",
         "mac_address": "Remove it: networks are routed, so no other container sees the MAC address.",
-        "priority": _INTERFACE_ORDER_REMEDY,
+        "priority": _ORDER_REMEDY,
     },
     harmless={"gw_priority": ("0",), "priority": ("0",)},
 )

@@ -17,16 +17,7 @@ _REPLACED_KEYS = frozenset({"command", "entrypoint", "test", "pre_stop", "canary
 _PAIRS = frozenset({"environment", "labels", "sysctls"})
 _LISTS = frozenset({"env_file", "dns", "dns_search"})
 """Lists that may also be written as a single value."""
-_USER_NAMED_MAPPINGS = _PAIRS | {
-    "services",
-    "secrets",
-    "configs",
-    "volumes",
-    "depends_on",
-    "networks",
-    "driver_opts",
-    "sidecars",
-}
+_BY_NAME = _PAIRS | {"services", "secrets", "configs", "volumes", "depends_on", "networks", "driver_opts", "sidecars"}
 """Mappings whose keys the author chose: a service may be called `test`, and is merged like any other."""
 
 
@@ -57,7 +48,7 @@ def _merged(key: str, base: Node, later: Node) -> Node:
     if isinstance(base, Table) and isinstance(later, Table):
         if _replaces(key, base, later):
             return later
-        return merge_tables(base, later, has_names=key in _USER_NAMED_MAPPINGS)
+        return merge_tables(base, later, has_names=key in _BY_NAME)
     if isinstance(base, Sequence) and isinstance(later, Sequence):
         if key == "pre_start":
             return _merged_steps(base, later)

@@ -14,22 +14,20 @@ from pyswarm.proto.model.networks import BRIDGE, OVERLAY
 def with_networks_for_docker(top: Table) -> Table:
     """Return the tree with each network rewritten. Nothing is validated here."""
     networks = top.entries.get("networks")
+    if isinstance(networks, Sequence) and not networks.items:
+        return _filter_keys(top, lambda key: key != "networks")
     if not isinstance(networks, Table):
-        return (
-            _filter_keys(top, lambda key: key != "networks")
-            if isinstance(networks, Sequence) and not networks.items
-            else top
-        )
+        return top
     entries = {key: _network(node) if isinstance(node, Table) else node for key, node in networks.entries.items()}
     return _with_entries(top, {"networks": _with_entries(networks, entries)})
 
 
 def _network(network: Table) -> Table:
-    non_null = {key: node for key, node in network.entries.items() if not (isinstance(node, Scalar) and node.is_null)}
+    values = {key: node for key, node in network.entries.items() if not (isinstance(node, Scalar) and node.is_null)}
     changed: dict[str, Node] = {}
-    if isinstance(driver := non_null.get("driver"), Scalar) and driver.text == BRIDGE:
+    if isinstance(driver := values.get("driver"), Scalar) and driver.text == BRIDGE:
         changed["driver"] = Scalar(OVERLAY, driver.location)
-    if isinstance(options := non_null.get("driver_opts"), Table):
+    if isinstance(options := values.get("driver_opts"), Table):
         overlay_options = _filter_keys(options, lambda name: not name.startswith(BRIDGE_OPTIONS))
         empty = {
             name: Scalar("", n.location, False)
@@ -37,13 +35,11 @@ def _network(network: Table) -> Table:
             if isinstance(n, Scalar) and n.is_null
         }
         changed["driver_opts"] = _with_entries(overlay_options, empty)
-    if "enable_ipv6" in non_null:
-        changed[FOR_DOCKER["enable_ipv6"]] = non_null["enable_ipv6"]
-    if isinstance(ipam := non_null.get("ipam"), Table) and (plain := _docker_ipam(ipam)) is not None:
+    if "enable_ipv6" in values:
+        changed[FOR_DOCKER["enable_ipv6"]] = values["enable_ipv6"]
+    if isinstance(ipam := values.get("ipam"), Table) and (plain := _docker_ipam(ipam)) is not None:
         changed |= {"ipam": plain, FOR_DOCKER["ipam"]: ipam}
-    return _with_entries(
-        _filter_keys(network, lambda key: key in non_null and not key.startswith("enable_ipv")), changed
-    )
+    return _with_entries(_filter_keys(network, lambda key: key in values and not key.startswith("enable_ipv")), changed)
 
 
 def _docker_ipam(ipam: Table) -> Table | None:

@@ -74,10 +74,7 @@ _REJECTED_BY_DOCKER = frozenset(
 
 
 def text_of(tree: Node, *, has_variables: bool) -> str:
-    """Return the tree as a standalone document, with aliases expanded.
-
-    After interpolation every dollar sign is literal, so it is doubled.
-    """
+    """Return the tree as YAML without aliases. Unless `has_variables`, dollar signs are literal and so are doubled."""
     dollar = "$" if has_variables else "$$"
     text: str = yaml.serialize(_node(tree, dollar, ""), Dumper=yaml.SafeDumper, width=120, allow_unicode=True)
     return text

@@ -39,8 +39,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _PROCESSES_MAX: Final = 2
-"""The limit per job. Each restic process spends half a second on its key, and holds its repository's index in memory.
-"""
+"""The limit per job. Each restic process spends half a second on its key, and holds its index in memory."""
 
 WRITE_SECONDS_MAX: Final = 60.0
 """The longest that a write is assumed to take. One that began earlier than this before a snapshot is complete in it."""

@@ -108,10 +108,7 @@ def parse_copy(source: str, target: str, *, follows_link: bool, keeps_owners: bo
 
 
 def _split_argument(text: str) -> tuple[str, str]:
-    """Return (container, path), with "" as the container of a local path.
-
-    A path that contains a colon is local only if it is absolute or starts with `.`.
-    """
+    """Return (container, path), with "" for a local path. A local path with a colon is absolute or starts with `.`."""
     container, colon, path = text.partition(":")
     is_local = not colon or text.startswith(("/", ".")) or os.path.isabs(text)
     return ("", text) if is_local else (container, f"/{path.lstrip('/')}")

@@ -171,9 +171,8 @@ def _start_attached(settings: Settings, name: str, streams: Collection[str], *, 
     reads_input = "stdin" in streams and container.spec.container_spec.open_stdin
     _check_terminal(has_terminal and reads_input, streams)
     rows, columns = terminal_size() if has_terminal and sys.stdout.isatty() else (0, 0)
-    config = pb.AttachConfig(
-        container=container.id, stdin=reads_input, size=pb.TerminalSize(rows=rows, columns=columns)
-    )
+    size = pb.TerminalSize(rows=rows, columns=columns)
+    config = pb.AttachConfig(container=container.id, stdin=reads_input, size=size)
 
     async def stream() -> int:
         async with connect_standalone(settings) as standalone, connect_containers(settings) as client:

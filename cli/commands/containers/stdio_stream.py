@@ -59,10 +59,7 @@ async def connect_stdio(
     keys: DetachKeys | None,
     signals: Sequence[int] = (),
 ) -> int:
-    """Send standard input and print the output. Return the exit code, or 0 after detaching.
-
-    The `signals` that this process receives are forwarded.
-    """
+    """Forward standard input and `signals`, and print the output. Return the exit code, or 0 after detaching."""
     # Raised only after the task group has ended, which would wrap it in an ExceptionGroup.
     code, failure = 0, None
     try:

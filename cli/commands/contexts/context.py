@@ -32,19 +32,15 @@ from pyswarm.common.pki.identity import key_id_of
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 
-_PACKAGE = "pyswarm.cli.commands.contexts"
+_PKG = "pyswarm.cli.commands.contexts"
 
 
 @click.group(
     cls=CommandGroup,
     lazy={
-        "create": Lazy(
-            f"{_PACKAGE}.create:create", "Create a context from an invitation, over ssh, or from credentials."
-        ),
-        "update": Lazy(
-            f"{_PACKAGE}.update:update", "Change the trusted root, the addresses or the tunnel of a context."
-        ),
-        "export": Lazy(f"{_PACKAGE}.export:export", "Write a context's key and certificate for the Docker CLI."),
+        "create": Lazy(f"{_PKG}.create:create", "Create a context from an invitation, over ssh, or from credentials."),
+        "update": Lazy(f"{_PKG}.update:update", "Change the trusted root, the addresses or the tunnel of a context."),
+        "export": Lazy(f"{_PKG}.export:export", "Write a context's key and certificate for the Docker CLI."),
     },
     help="Manage contexts: the clusters that this machine can reach, each with the key of a user.",
 )

@@ -75,11 +75,10 @@ def login(
         click.echo(f"This node will log in to {host} with its machine identity.")
     elif cluster:
         host = parse_registry(address)
-        run(_log_in_cluster(settings, host, _read_credentials(username, password, password_stdin=password_stdin)))
+        run(_log_in_cluster(settings, host, _prompt_login(username, password, password_stdin=password_stdin)))
     else:
-        _log_in_node(
-            settings, normalize_registry(address), _read_credentials(username, password, password_stdin=password_stdin)
-        )
+        host = normalize_registry(address)
+        _log_in_node(settings, host, _prompt_login(username, password, password_stdin=password_stdin))
 
 
 def _reject_conflicts(flag: str, others: Mapping[str, object]) -> None:
@@ -87,7 +86,7 @@ def _reject_conflicts(flag: str, others: Mapping[str, object]) -> None:
         raise InvalidArgument(f"{flag} cannot be combined with {conflicts[0]}", remedy="Use only one of them.")
 
 
-def _read_credentials(username: str, password: str, *, password_stdin: bool) -> Login:
+def _prompt_login(username: str, password: str, *, password_stdin: bool) -> Login:
     if password_stdin and (password or not username):
         raise InvalidArgument(
             "--password-stdin requires --username and cannot be used with --password",

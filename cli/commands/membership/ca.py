@@ -41,13 +41,8 @@ def ca(
     detach: bool,
     quiet: bool,
 ) -> None:
-    rotate_flags = {
-        "ca-cert": ca_cert,
-        "ca-key": ca_key,
-        "external-ca": external_ca or None,
-        "cert-expiry": cert_expiry,
-    }
-    for name, value in rotate_flags.items():
+    options = {"ca-cert": ca_cert, "ca-key": ca_key, "external-ca": external_ca or None, "cert-expiry": cert_expiry}
+    for name, value in options.items():
         if value is not None and not rotate:
             raise click.UsageError(f"--{name} needs --rotate")
     if rotate + abort + watch > 1:

@@ -32,10 +32,8 @@ async def _token(settings: Settings, role: Role, *, rotate: bool) -> tuple[str, 
         tokens = await client.rotate_join_token(role) if rotate else (await client.cluster()).root_ca.join_tokens
         token = tokens.manager if role is Role.MANAGER else tokens.worker
         info = await client.info()
-        local = next((node for node in await client.nodes() if node.id == info.node_id), None)
-        remote = (
-            local.manager_status.addr if local is not None and local.manager_status is not None else info.leader_addr
-        )
+        status = next((node.manager_status for node in await client.nodes() if node.id == info.node_id), None)
+        remote = info.leader_addr if status is None else status.addr
         if not remote:
             raise Unavailable("no manager's address is known", remedy="Try again once a leader is elected.")
         return token, remote

@@ -163,13 +163,10 @@ def _adapt_to_nodes(parsed: StackFile, unsupported: Sequence[Node], rows: Sequen
             "`networks: {default: {}}` to the file to create the network and run only on the other nodes."
         )
     # `host` and `none` need no tunnel, only an agent that supports them.
-    old_nodes, networked = (
-        [node for node in unsupported if node.description.data_path is None],
-        _services_with_networks(rows),
-    )
-    if old_nodes and (
-        modes := [s.name for s in placed if s.name not in detached and s.name.casefold() not in networked]
-    ):
+    old_nodes = [node for node in unsupported if node.description.data_path is None]
+    networked = _services_with_networks(rows)
+    modes = [s.name for s in placed if s.name not in detached and s.name.casefold() not in networked]
+    if old_nodes and modes:
         echo_stderr(
             f"Warning: network_mode is ignored for {', '.join(modes)}: {_no_overlay_reasons(old_nodes)}. Upgrade, and "
             "deploy again."

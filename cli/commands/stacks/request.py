@@ -62,9 +62,8 @@ async def adapt_to_cluster(client: ControlClient, request: StackRequest, rows: S
     _check_restricted_ports(request.parsed, rows)
     parsed = await adapt_networks(client, request.parsed, rows)
     if request.is_from_manifests:
-        return replace(
-            parsed, on_default_network=frozenset(spec.name for spec in parsed.services)
-        )  # pods list no networks
+        # Pods list no networks.
+        return replace(parsed, on_default_network=frozenset(spec.name for spec in parsed.services))
     # Privileges are left out only for Compose files, which earlier versions deployed without them.
     return await adapt_to_node_policies(client, parsed)
 

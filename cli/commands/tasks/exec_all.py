@@ -82,9 +82,7 @@ async def _execute_in_all(
         control = ControlClient(relay.channel)
         service = await control.service(service_name)
         listing = await control.tasks(service_ids=[service.id])
-        tasks = sorted(
-            (task for task in listing.tasks if task.is_live), key=lambda task: natural(_label(task, listing))
-        )
+        tasks = sorted((t for t in listing.tasks if t.is_live), key=lambda task: natural(_label(task, listing)))
         if not tasks:
             raise FailedPrecondition(
                 f"service {service.spec.name} has no running task",

@@ -37,7 +37,7 @@ REPLACEMENT_SECONDS_MAX: Final = 600.0
 CONNECTION_WAIT_SECONDS_MAX: Final = 30.0
 """How long a new connection waits for that task."""
 
-_RETRY_BACKOFF: Final = Backoff(0.1, 2.0)
+_BACKOFF: Final = Backoff(0.1, 2.0)
 _REOPEN_BACKOFF: Final = Backoff(0.1, CONNECTION_WAIT_SECONDS_MAX)
 _SHORT_LIVED_SECONDS: Final = 2.0
 """Streams that keep failing this soon are reopened with backoff, because each one commits an audit record."""
@@ -129,9 +129,7 @@ class Forwarder:
                 raise error
 
         try:
-            return await retry(
-                partial(self._open, stack), on=_TRANSIENT_ERRORS, delay=_RETRY_BACKOFF, report=check_deadline
-            )
+            return await retry(partial(self._open, stack), on=_TRANSIENT_ERRORS, delay=_BACKOFF, report=check_deadline)
         except SwarmError as error:
             raise StreamBroken(lost, error.message, remedy=error.remedy) from error
 

@@ -190,11 +190,8 @@ def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[s
     criteria = criteria.adding("all", "true") if with_named else criteria
     unused = unused_volumes(settings, criteria)
     if not unused:
-        click.echo(
-            "Nothing to remove."
-            if criteria.flag("all")
-            else "Nothing to remove: named volumes are removed only with -a."
-        )
+        hint = "" if criteria.flag("all") else ": named volumes are removed only with -a"
+        click.echo(f"Nothing to remove{hint}.")
         return
     if not force:
         click.confirm(f"This will permanently remove: {', '.join(unused)}. Continue?", abort=True, err=True)
