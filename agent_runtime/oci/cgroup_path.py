@@ -14,7 +14,7 @@ from pyswarm.agent_runtime.bundle.spec_linux import Resources
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig
 from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
-from pyswarm.agent_runtime.oci.cgroup import OWN_PARENT, ContainerCgroup, path_of
+from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup, path_of
 from pyswarm.proto.errors import InvalidArgument
 
 NONE = ""
@@ -86,6 +86,3 @@ def _can_create(directory: Path) -> bool:
     while not parent.exists():
         parent = parent.parent
     return os.access(parent, os.W_OK) and os.access(parent / "cgroup.procs", os.W_OK)
-
-
-__all__ = ["NONE", "OWN_PARENT", "choose_path", "directories_to_join", "own_path", "requested_limits"]

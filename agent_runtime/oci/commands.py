@@ -13,8 +13,7 @@ from pathlib import Path
 from pyswarm.agent_runtime.bundle.runtime_spec import OCI_VERSION
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import syscalls
-from pyswarm.agent_runtime.kernel.process import exit_code
-from pyswarm.agent_runtime.oci import abandoned, execute, lifecycle, observe, rootless, terminal, update
+from pyswarm.agent_runtime.oci import abandoned, execute, lifecycle, observe, rootless, update
 from pyswarm.agent_runtime.oci.create import CreateOptions, create, load
 from pyswarm.agent_runtime.oci.example import features, write_spec
 from pyswarm.agent_runtime.oci.messages import Messages
@@ -134,7 +133,7 @@ def _run(root: StateRoot, arguments: argparse.Namespace, messages: Messages) -> 
         lifecycle.start(root, container, messages.warn)
         if arguments.detach:
             return 0
-        return _wait(container, terminals)
+        return lifecycle.wait_in_foreground(container.pid, terminals)
     except BaseException:
         arguments.detach = False
         raise
@@ -142,13 +141,3 @@ def _run(root: StateRoot, arguments: argparse.Namespace, messages: Messages) -> 
         if not arguments.detach and not arguments.keep:
             with suppress(NotFound):
                 lifecycle.delete(root, root.load(container.id), messages.warn, force=True)
-
-
-def _wait(container: Container, terminals: list[int]) -> int:
-    lifecycle.forward_signals(container.pid)
-    if terminals:
-        pidfd = os.pidfd_open(container.pid)
-        with terminal.raw(0):
-            terminal.relay(terminals[0], pidfd)
-        os.close(pidfd)
-    return exit_code(lifecycle.wait_for(container.pid))

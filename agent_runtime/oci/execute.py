@@ -20,7 +20,7 @@ from pyswarm.agent_runtime.bundle.users import with_default_environment
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable, validate_process
 from pyswarm.agent_runtime.kernel import executor, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.process import exit_code, open_pidfd
+from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.kernel.rootfs_files import read_file
 from pyswarm.agent_runtime.oci import seccomp_listener, terminal
 from pyswarm.agent_runtime.oci.apparmor import with_checked_profile
@@ -33,7 +33,7 @@ from pyswarm.agent_runtime.oci.create import (
     write_pid_file,
 )
 from pyswarm.agent_runtime.oci.launch import StartFailed, set_oom_score, steps_of, synchronize
-from pyswarm.agent_runtime.oci.lifecycle import forward_signals, require_status, wait_for
+from pyswarm.agent_runtime.oci.lifecycle import require_status, wait_in_foreground
 from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, status_of
 from pyswarm.proto.errors import InvalidArgument
@@ -103,14 +103,7 @@ def execute(root: StateRoot, container: Container, options: ExecOptions, warn: C
             except OSError:
                 os.kill(pid, signal.SIGKILL)  # without the PID file, the caller could not track it
                 raise
-    if options.detach:
-        return 0
-    forward_signals(pid)
-    if terminals:
-        pidfd = os.pidfd_open(pid)
-        with terminal.raw(0):
-            terminal.relay(terminals[0], pidfd)
-    return exit_code(wait_for(pid))
+    return 0 if options.detach else wait_in_foreground(pid, terminals)
 
 
 def _passwd(container: Container) -> str:

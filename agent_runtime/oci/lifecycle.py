@@ -10,9 +10,9 @@ from contextlib import suppress
 import msgspec
 
 from pyswarm.agent_runtime.bundle.runtime_spec import Hook, Process
-from pyswarm.agent_runtime.kernel.process import open_pidfd
+from pyswarm.agent_runtime.kernel.process import exit_code, open_pidfd
 from pyswarm.agent_runtime.kernel.program_format import FAILURE
-from pyswarm.agent_runtime.oci import hooks, scope
+from pyswarm.agent_runtime.oci import hooks, scope, terminal
 from pyswarm.agent_runtime.oci.abandoned import remove_cgroup
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.launch import explain_report
@@ -166,8 +166,8 @@ def resume(root: StateRoot, container: Container) -> None:
     ContainerCgroup.of(container.cgroup).freeze(frozen=False)
 
 
-def forward_signals(pid: int) -> None:
-    """Forward signals to our child from now on, instead of exiting on them. Call before any wait."""
+def wait_in_foreground(pid: int, terminals: list[int]) -> int:
+    """Forward signals to our child and relay its terminal, if it has one, until it exits. Return its exit code."""
 
     def forward(number: int, _frame: object) -> None:
         with suppress(ProcessLookupError):
@@ -175,11 +175,12 @@ def forward_signals(pid: int) -> None:
 
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, forward)
-
-
-def wait_for(pid: int) -> int:
-    """Wait for our child to exit, and return its wait status."""
+    if terminals:
+        pidfd = os.pidfd_open(pid)
+        with terminal.raw(0):
+            terminal.relay(terminals[0], pidfd)
+        os.close(pidfd)
     while True:
         reaped, status = os.waitpid(-1, 0)  # also reaps orphans that were reparented to us
         if reaped == pid:
-            return status
+            return exit_code(status)

@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -172,10 +173,8 @@ def _mappings(caller_id: int, subid_file: Path) -> tuple[IdMapping, ...]:
     """Map 0 to the caller's ID, and the IDs from 1 on to the subordinate ranges (subuid(5))."""
     mappings = [IdMapping(0, caller_id, 1)]
     names = {str(os.getuid())}
-    try:
+    with suppress(KeyError):  # a user without a name may be granted ids by number
         names.add(pwd.getpwuid(os.getuid()).pw_name)
-    except KeyError:
-        pass  # a user without a name may be granted ids by number
     lines = subid_file.read_text().splitlines() if subid_file.exists() else []
     for line in lines:
         name, _, numbers = line.partition(":")

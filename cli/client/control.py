@@ -92,7 +92,7 @@ class ControlClient:
     async def node(self, name: str) -> Node:
         """Return the node with this id, hostname or unique id prefix; `self` is the manager that answers."""
         reference = (await self.info()).node_id if name == "self" else name
-        _check_name(reference, "node")
+        require_name(reference, "node")
         response = await self._stub.ListNodes(pb.ListNodesRequest(ids=[reference]), timeout=CALL_TIMEOUT_SECONDS)
         if not response.nodes:
             raise NotFound(f"no such node: {name}", remedy="Run `pyswarm node ls` to list the nodes.")
@@ -109,7 +109,7 @@ class ControlClient:
 
     async def services(self, names: Sequence[str] = (), *, stack: str = "") -> list[ServiceRow]:
         for name in names:
-            _check_name(name, "service")
+            require_name(name, "service")
         request = pb.ListServicesRequest(ids=names, stack=stack)
         response = await self._stub.ListServices(request, timeout=CALL_TIMEOUT_SECONDS)
         counts = {status.service_id: (status.running, status.desired, status.completed) for status in response.statuses}
@@ -284,7 +284,7 @@ class ControlClient:
 
     async def explain(self, name: str) -> pb.Explanation:
         """Explain the current state of the task, service or node with this name."""
-        _check_name(name, "task, service or node")
+        require_name(name, "task, service or node")
         return await self._stub.Explain(pb.ExplainRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
 
     # -- streams: these last as long as the caller reads them
@@ -398,6 +398,6 @@ async def connect(settings: Settings) -> AsyncIterator[ControlClient]:
         yield ControlClient(connected)
 
 
-def _check_name(name: str, kind: str) -> None:
+def require_name(name: str, kind: str) -> None:
     if not name.strip():
         raise InvalidArgument(f"the {kind} name must not be empty", remedy=f"Give the name or id of a {kind}.")

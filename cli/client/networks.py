@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
-from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect, require_name
 from pyswarm.cli.client.local_socket import for_root_only, is_served
 from pyswarm.cli.client.older_managers import none_if_unknown
 from pyswarm.cli.records import NetworkList
@@ -13,7 +13,7 @@ from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Attachment, Network, Service
@@ -58,7 +58,7 @@ class NetworksClient:
 
     async def network(self, name: str, *, with_view: bool = False) -> tuple[Network, NetworkViewUpdate]:
         """Return the network with this id, name or unique id prefix. `with_view` adds what is attached to it."""
-        _check_name(name)
+        require_name(name, "network")
         result = await self.networks([name], with_views=with_view)
         if not result.networks:
             raise no_such_network(name)
@@ -74,7 +74,7 @@ class NetworksClient:
         return await self.by_id({vip.network_id for service in services for vip in service.virtual_addresses})
 
     async def remove(self, name: str) -> None:
-        _check_name(name)
+        require_name(name, "network")
         await self._call("RemoveNetwork", pb.RemoveNetworkRequest(id=name))
 
     async def prune(self, ids: Sequence[str]) -> Sequence[str]:
@@ -146,8 +146,3 @@ async def connect_managers(settings: Settings) -> AsyncIterator["Managers"]:
 
 def _has_direct_manager(settings: Settings) -> bool:
     return settings.is_remote or is_served(settings.paths.manager_socket)
-
-
-def _check_name(name: str) -> None:
-    if not name.strip():
-        raise InvalidArgument("the network name must not be empty", remedy="Give the name or id of a network.")

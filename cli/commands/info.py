@@ -1,7 +1,6 @@
 """`pyswarm info`: this node, its daemons, and the cluster as its manager sees it."""
 
 import asyncio
-import json
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,7 +9,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime_summary import runtime_summary
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import echo_template, object_format_option
+from pyswarm.cli.commands.shared import echo_formatted, object_format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.info import (
     engine_node_settings_info,
@@ -39,10 +38,8 @@ LEADER_TIMEOUT_SECONDS = 2.0
 @pass_settings
 def info(settings: Settings, format_: str) -> None:
     details = run(_info(settings))
-    if format_ == "json":
-        click.echo(json.dumps(with_docker_fields(details), ensure_ascii=False))
-    elif format_:
-        echo_template(format_, with_docker_fields(details))
+    if format_:
+        echo_formatted(format_, with_docker_fields(details))
     else:
         click.echo(info_text(details))
 

@@ -126,12 +126,18 @@ def echo_template(format_: str, value: Mapping[str, Any]) -> None:
     write_raw(sys.stdout, f"{render(value)}\n")
 
 
+def echo_formatted(format_: str, value: Mapping[str, Any]) -> None:
+    """Print a value as `--format` requests: as one line of JSON, or with a template."""
+    if format_ == "json":
+        click.echo(json.dumps(value, ensure_ascii=False))
+    else:
+        echo_template(format_, value)
+
+
 def echo_event(event: Mapping[str, Any], at: float, format_: str) -> None:
     """Print an event that has Docker's field names: as one line of text, as JSON, or with a template."""
-    if format_ == "json":
-        click.echo(json.dumps(event, ensure_ascii=False))
-    elif format_:
-        echo_template(format_, event)
+    if format_:
+        echo_formatted(format_, event)
     else:
         actor = event["Actor"]
         attributes = ", ".join(f"{key}={value}" for key, value in sorted(actor["Attributes"].items()))

@@ -1,6 +1,5 @@
 """`pyswarm version`: the versions of the CLI and of the daemons that it talks to."""
 
-import json
 import platform
 
 import click
@@ -8,7 +7,7 @@ import click
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime_summary import runtime_version
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import echo_template, object_format_option
+from pyswarm.cli.commands.shared import echo_formatted, object_format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.pretty import render_fields
 from pyswarm.proto.errors import SwarmError
@@ -27,10 +26,8 @@ def version(settings: Settings, format_: str) -> None:
     }
     server_version, error = run(_server_version(settings))
     versions = {"Client": client, "Server": {"Version": server_version} if server_version else None}
-    if format_ == "json":
-        click.echo(json.dumps(versions))
-    elif format_:
-        echo_template(format_, versions)
+    if format_:
+        echo_formatted(format_, versions)
     else:
         click.echo(render_fields([("Client", client), ("Server", {"Version": server_version or f"unknown: {error}"})]))
 

@@ -1,12 +1,10 @@
 """`pyswarm whoami`: the user, role and cluster that commands act as."""
 
-import json
-
 import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import echo_template, object_format_option
+from pyswarm.cli.commands.shared import echo_formatted, object_format_option
 from pyswarm.cli.settings import DEFAULT_CONTEXT, Settings, pass_settings
 from pyswarm.cli.view.cluster.contexts import identity_json, identity_text
 from pyswarm.proto.model.users import UserRole, UserSpec
@@ -21,10 +19,8 @@ def whoami(settings: Settings, format_: str) -> None:
     user, key_id, cluster_id, managers = run(_identity(settings))
     name = settings.context.name if settings.context is not None else settings.host or DEFAULT_CONTEXT
     details = identity_json(user, key_id=key_id, context=name, cluster_id=cluster_id, managers=managers)
-    if format_ == "json":
-        click.echo(json.dumps(details, ensure_ascii=False))
-    elif format_:
-        echo_template(format_, details)
+    if format_:
+        echo_formatted(format_, details)
     else:
         is_named = settings.context is not None and settings.context.credentials is None
         click.echo(identity_text(user, cluster=name if is_named else f"cluster {cluster_id}", managers=managers))

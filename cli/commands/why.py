@@ -1,14 +1,12 @@
 """`pyswarm why`: explain the state of a task, a service or a node."""
 
-import json
-
 import click
 from google.protobuf.json_format import MessageToDict
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import echo_template, format_option
+from pyswarm.cli.commands.shared import echo_formatted, format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.why import explanation_text
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -31,10 +29,7 @@ def why(settings: Settings, format_: str, name: str) -> None:
             return await client.explain(name)
 
     explanation = run_query(fetch())
-    fields = MessageToDict(explanation, preserving_proto_field_name=True)
-    if format_ == "json":
-        click.echo(json.dumps(fields, ensure_ascii=False))
-    elif format_:
-        echo_template(format_, fields)
+    if format_:
+        echo_formatted(format_, MessageToDict(explanation, preserving_proto_field_name=True))
     else:
         click.echo(explanation_text(explanation, now=SYSTEM_CLOCK.now()))

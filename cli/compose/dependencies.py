@@ -119,13 +119,8 @@ def _entries(service: Section) -> Iterator[tuple[str, Section]]:
     conditions = service.section(CONDITIONS_KEY)
     for item in service.items(KEY):
         name = service.text_of(KEY, item)
-        entry = conditions.section(name)
-        yield (
-            name,
-            entry
-            if name in conditions.table.entries
-            else Section(Table({}, {}, item.location), f"{service.path}.{KEY}"),
-        )
+        default = Section(Table({}, {}, item.location), f"{service.path}.{KEY}")
+        yield name, conditions.section(name) if name in conditions.table.entries else default
 
 
 def _dependency(

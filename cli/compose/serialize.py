@@ -27,7 +27,7 @@ _NUMBERS_AND_FLAGS = frozenset(
     | {f"networks.*.{key}" for key in ("attachable", "internal")}
     | {f"{_SERVICE}.{key}" for key in ("init", "oom_score_adj", "privileged", "read_only", "stdin_open", "tty")}
     | _FILE_MODES
-    | {f"{_SERVICE}.healthcheck.{key}" for key in ("disable", "retries")}
+    | {f"{_SERVICE}.{check}.{key}" for check in ("healthcheck", "readiness") for key in ("disable", "retries")}
     | {f"{_SERVICE}.ports.*.{key}" for key in ("target", "published", "exact_path")}
     | {f"{_SERVICE}.ulimits.*{key}" for key in ("", ".hard", ".soft")}
     | {f"{_SERVICE}.volumes.*.{key}" for key in ("read_only", "volume.nocopy", "tmpfs.size")}
@@ -42,11 +42,9 @@ _NUMBERS_AND_FLAGS = frozenset(
         f"{_SERVICE}.deploy.{key}"
         for key in ("replicas", "max_concurrent", "restart_policy.max_attempts", "placement.max_replicas_per_node")
     }
-    | {f"{_SERVICE}.{key}" for key in ("pids_limit", "scale")}
     | {f"{_SERVICE}.{key}" for key in ("fs_group", *SWITCHES, "networks.*.port_map.*")}
-    | {f"{_SERVICE}.{key}" for key in ("per_replica", "inherit", "sidecar")}
+    | {f"{_SERVICE}.{key}" for key in ("pids_limit", "scale", "per_replica", "inherit", "sidecar")}
     | {f"{_SERVICE}.volumes.*.{key}" for key in ("volume.create_subpath", "task.memory")}
-    | {f"{_SERVICE}.readiness.{key}" for key in ("disable", "retries")}
     | {f"{_SERVICE}.deploy.autoscale.{key}" for key in ("min", "max")}
     | {
         f"{_SERVICE}.deploy.resources.{key}"

@@ -1,13 +1,11 @@
 """`pyswarm raft …`: show Raft status, and rotate the key that encrypts the Raft data on disk."""
 
-import json
-
 import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import CommandGroup
-from pyswarm.cli.commands.shared import echo_template, format_option
+from pyswarm.cli.commands.shared import echo_formatted, format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.raft import raft_json, raft_text, why_no_quorum
 from pyswarm.proto.errors import Unavailable
@@ -28,10 +26,8 @@ def status(settings: Settings, format_: str) -> None:
             return await client.raft_status()
 
     report = raft_json(run(fetch()))
-    if format_ == "json":
-        click.echo(json.dumps(report, ensure_ascii=False))
-    elif format_:
-        echo_template(format_, report)
+    if format_:
+        echo_formatted(format_, report)
     else:
         click.echo(raft_text(report))
     if (problem := why_no_quorum(report)) is not None:

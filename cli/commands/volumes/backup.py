@@ -6,7 +6,7 @@ import click
 
 from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.commands.volumes.operations import call, detach_option, node_option, run_operation
+from pyswarm.cli.commands.volumes.operations import call, detach_option, node_option, run_operation, target_option
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes.operations import LIVE_WARNING
@@ -21,9 +21,7 @@ from pyswarm.proto.errors import InvalidArgument
         "No earlier backup expires."
     ),
 )
-@click.option(
-    "--target", default="", metavar="TARGET", help="Backup target (default: the volume's, or the cluster's only one)"
-)
+@target_option
 @click.option("--live", is_flag=True, help="Do not freeze the tasks; a database's backup may then be corrupt")
 @node_option
 @detach_option

@@ -28,6 +28,9 @@ T = TypeVar("T")
 node_option = click.option(
     "--node", default="", metavar="NODE", help="Node that has the volume, if several have one of this name"
 )
+target_option = click.option(
+    "--target", default="", metavar="TARGET", help="Backup target (default: the volume's, or the cluster's only one)"
+)
 detach_option = click.option(
     "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the operation to end"
 )

@@ -14,7 +14,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.volumes import VolumesClient
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option, quiet_option
-from pyswarm.cli.commands.volumes.operations import detach_option, node_option, run_operation
+from pyswarm.cli.commands.volumes.operations import detach_option, node_option, run_operation, target_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes import target_contents as view
 from pyswarm.common.atomic_file import Sync, open_atomic
@@ -26,10 +26,6 @@ from pyswarm.proto.model.volumes import VolumeOperation
 from pyswarm.proto.v1 import backup_targets_pb2 as pb
 
 T = TypeVar("T")
-
-_target_option = click.option(
-    "--target", default="", metavar="TARGET", help="Backup target (default: the volume's, or the cluster's only one)"
-)
 
 
 @click.command(
@@ -107,7 +103,7 @@ def restore(
     help="Protect a backup from expiry. The backups of other volumes that were made with it are protected too. "
     "ID may be `latest`. `:cluster` stands for the cluster's state.",
 )
-@_target_option
+@target_option
 @click.argument("name", metavar="VOLUME")
 @click.argument("id", metavar="ID")
 @pass_settings
@@ -119,7 +115,7 @@ def protect(settings: Settings, target: str, name: str, id: str) -> None:
     cls=Command,
     help="Let a protected backup expire again. This includes the other volumes' backups that were made with it.",
 )
-@_target_option
+@target_option
 @click.argument("name", metavar="VOLUME")
 @click.argument("id", metavar="ID")
 @pass_settings
@@ -138,7 +134,7 @@ def _set_protection(settings: Settings, selector: pb.BackupSelector, *, is_prote
     help="Copy one file from a backup to this machine. The volume is not changed. ID may be `latest`, and PATH starts "
     "at the volume's root. DEST is a file, a directory, or `-` for standard output (default: the current directory).",
 )
-@_target_option
+@target_option
 @click.option("-f", "--force", is_flag=True, help="Replace the destination if it exists")
 @click.argument("name", metavar="VOLUME")
 @click.argument("id", metavar="ID")
