@@ -19,7 +19,6 @@ _OLD_NAMES = "\nfrom pyswarm.proto.legacy_imports import serve_old_names as _ser
 
 
 def version() -> str:
-    """Return the version of these sources."""
     return str(run_path(str(HERE.parent / "deploy/package/build_version.py"))["version_of_tree"](HERE.parent))
 
 

@@ -34,17 +34,13 @@ class NodeIndex:
     def having(self, constraint: Constraint) -> Collection[str] | None:
         """Return the ids of the nodes that match `key==value`, or None if the key is not indexed."""
         key, value = constraint.key, constraint.value
-        if key.startswith(LABEL_PREFIXES):
-            index = self._ids.get("labels")
-            if index is None:
-                index = self._ids["labels"] = self._by_label()
-        elif key in _ATTRIBUTE_GETTERS:
-            index = self._ids.get(key)
-            if index is None:
-                index = self._ids[key] = self._by_attribute(key)
-            value = normal_architecture(value) if key == "node.platform.arch" else value
-        else:
+        is_label = key.startswith(LABEL_PREFIXES)
+        if not is_label and key not in _ATTRIBUTE_GETTERS:
             return None
+        name = "labels" if is_label else key
+        if (index := self._ids.get(name)) is None:
+            index = self._ids[name] = self._by_label() if is_label else self._by_attribute(key)
+        value = normal_architecture(value) if key == "node.platform.arch" else value
         return index.get((key, value.casefold()), ())
 
     def candidates(self, constraints: Iterable[str]) -> Collection[str] | None:

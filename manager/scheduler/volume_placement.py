@@ -423,9 +423,8 @@ def waits_for_writer(node: Node | None, holder: Writer, claim: Claim) -> StateRe
 def _volume_node(snapshot: Snapshot, volume: str, node_id: str, name: str, last: Task | None = None) -> VolumeNode:
     if (node := data_node(snapshot, node_id)) is None:
         return VolumeNode(node_id, name, last, volume)
-    return VolumeNode(
-        node.id, node.spec.name or node.description.hostname, last if node.id == node_id else None, volume
-    )
+    name = node.spec.name or node.description.hostname
+    return VolumeNode(node.id, name, last if node.id == node_id else None, volume)
 
 
 def _data_node_refusal(

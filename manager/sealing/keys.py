@@ -189,13 +189,7 @@ def create_key_file(
     certificates: Certificates | None = None,
     entropy: Entropy = SYSTEM_ENTROPY,
 ) -> KeyFile:
-    """Create and return a new manager's keys, overwriting any left by an interrupted attempt.
-
-    Args:
-        directory: `<manager state>/sealing`, created with mode 0700.
-        kek: wraps the keys from the start.
-        certificates: the manager's certificates.
-    """
+    """Create a new manager's keys in its `sealing/` directory, overwriting any left by an interrupted attempt."""
     own = _StoredCertificates(certificates) if certificates is not None else None
     keys = _Keys(kek, (entropy.bytes(DATA_KEY_BYTES),), own=own)
     key_file = KeyFile(directory / FILE, keys, entropy=entropy)

@@ -86,11 +86,7 @@ class Sealer:
         return self.fingerprint + entropy.bytes(SALT_BYTES - FINGERPRINT_BYTES)
 
     def for_file(self, kind: bytes, salt: bytes) -> FileSealer:
-        """Return the sealer of the file with this `salt`; `kind` separates the keys of different file types.
-
-        Raises:
-            SealBroken: the file's data key is missing.
-        """
+        """Return a file's sealer. `kind` separates keys by file type. Raises SealBroken if its data key is gone."""
         assert len(salt) == SALT_BYTES, "a file's salt has 256 bits"
         fingerprint = salt[:FINGERPRINT_BYTES]
         data_key = self._by_fingerprint.get(fingerprint)

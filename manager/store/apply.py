@@ -152,10 +152,7 @@ def decode_outcome(data: bytes) -> Outcome:
 
 
 def apply_entry(state: State, index: int, payload: bytes) -> tuple[State, Outcome, tuple[Event, ...]]:
-    """Return the state after the entry at `index`, its outcome, and its events.
-
-    Raises ManagerTooOld if this version cannot apply the entry.
-    """
+    """Return the state after the entry at `index`, its outcome, and its events. Raises ManagerTooOld."""
     try:
         entry = _entry_decoder.decode(payload)
     except UNREADABLE as error:

@@ -84,8 +84,7 @@ class Fanout:
 
     def fail_all(self, error: Overrun) -> None:
         """Fail and drop every subscription; their readers have to start over."""
-        subscriptions = list(self._selectors)
-        for subscription in subscriptions:
+        for subscription in list(self._selectors):
             self.remove(subscription)
             subscription.fail(error)
 

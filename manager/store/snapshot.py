@@ -239,12 +239,7 @@ class Snapshot:
         return tuple([task.id for slot in _sorted_in_batches(slots) for task in sorted(slots[slot], key=_SLOT_ORDER)])
 
     def with_changes(self, changes: Sequence[Change], *, version: int) -> "Snapshot":
-        """Return the view after `changes`; the objects written get `version`.
-
-        Raises:
-            Conflict: a change fails its check.
-            InvalidChanges: one object is written twice, or has no id.
-        """
+        """Return the view after `changes`, whose objects get `version`. Raises the same errors as `transition`."""
         return self.step(changes, version=version)[0]
 
     def step(self, changes: Sequence[Change], *, version: int) -> tuple["Snapshot", tuple[Event, ...]]:

@@ -224,8 +224,7 @@ class Store:
     def restore(self, index: int, chunks: Iterable[bytes]) -> None:
         """Replace the whole state, and make every watcher start over.
 
-        Raises:
-            SnapshotDamaged, ManagerTooOld: the snapshot is corrupt or from a newer version; the state is unchanged.
+        Raises SnapshotDamaged or ManagerTooOld, and then leaves the state unchanged.
         """
         self._sync_audit()
         state = decode_state_chunks(index, chunks)

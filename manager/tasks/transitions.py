@@ -69,10 +69,7 @@ def may_change(current: TaskState, target: TaskState, by: Actor) -> bool:
 
 
 def observe(task: Task, status: TaskStatus, *, by: Actor, node_id: str | None = None) -> Task:
-    """Return the task with a new observed status, and on a node when one is given.
-
-    Raises AssertionError for a transition that `by` may not make.
-    """
+    """Return the task with a new status and, if given, a node. Asserts that `by` may make this transition."""
     assert may_change(task.status.state, status.state, by), (
         f"{by.value} may not take task {task.id} from {task.state.name} to {status.state.name}"
     )

@@ -8,6 +8,7 @@ Which node a slot's data is on is decided in scheduler/volume_locations.py.
 from collections.abc import Iterable, Iterator
 from enum import Enum
 from functools import cached_property, lru_cache
+from itertools import takewhile
 from math import inf
 from typing import Final, NamedTuple
 
@@ -120,13 +121,7 @@ def data_sources(snapshot: Snapshot, volume: ManagedVolume, *, standby_at: float
 
 def newer_sources(sources: Iterable[DataSource], kind: SourceKind) -> list[DataSource]:
     """Return those of the ordered sources that can be used now, and come before the one of this kind."""
-    newer = []
-    for source in sources:
-        if source.kind is kind:
-            break
-        if source.is_reachable:
-            newer.append(source)
-    return newer
+    return [source for source in takewhile(lambda s: s.kind is not kind, sources) if source.is_reachable]
 
 
 def newer_than_standby(snapshot: Snapshot, volume: ManagedVolume) -> str:

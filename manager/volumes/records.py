@@ -118,7 +118,6 @@ def backup_mismatch(volumes: Sequence[ManagedVolume], backup_ids: Sequence[str])
 
 
 def part_of(volume: ManagedVolume) -> OperationVolume:
-    """Return a volume's entry in an operation."""
     return OperationVolume(volume.id, volume.name, volume_repository(volume.name, volume.id))
 
 

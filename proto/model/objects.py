@@ -544,8 +544,7 @@ class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
     volumes: tuple[str, ...] = ()
     writer_id: str = ""
     written_volumes: tuple[str, ...] = ()
-    """The `volumes` that the service `writer_id` has written and still needs. If one vanishes, it is reported as lost.
-    """
+    """The `volumes` that the service `writer_id` has written and still needs. A missing one counts as lost."""
     host_paths: tuple[str, ...] = ()
     """The host paths that the slot has written on the node. Its next task prefers that node."""
 

@@ -10,6 +10,7 @@ Kubernetes.
 
 import re
 from collections.abc import Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from pyswarm.worker.dns import wire
@@ -154,10 +155,7 @@ def _find_services(networks: Sequence[Network], name: bytes, stack: str) -> tupl
 
 
 def _serving_addresses(network: Network, services: Sequence[Service]) -> list[bytes]:
-    addresses: list[bytes] = []
-    for service in services:
-        addresses += network.serving.get(service.id, ())
-    return addresses
+    return list(chain.from_iterable(network.serving.get(service.id, ()) for service in services))
 
 
 def _is_local_srv_name(client: Client, name: bytes) -> bool:

@@ -69,9 +69,8 @@ class DnsController:
             await self._activation.withdraw()
 
     async def follow(self, views: Views, changes: Changes) -> None:
-        if not changes.networks:
-            return
-        await self._in_thread(lambda: self._follow(views, changes))
+        if changes.networks:
+            await self._in_thread(lambda: self._follow(views, changes))
 
     async def run(self) -> None:
         """Stop the server when it has been idle for a while, and restore its rules, until cancelled."""

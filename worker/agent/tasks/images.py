@@ -51,10 +51,7 @@ class Images:
         return self._statuses.setdefault(reference, PullStatus(reference))
 
     async def pull(self, reference: str) -> pb.Image:
-        """Pull an image and return it: the registry's current one, else the local copy.
-
-        Raises SwarmError if the pull fails and there is no local copy.
-        """
+        """Return the registry's current image, or else the local copy. Raises SwarmError if neither is available."""
         return (await self.fetch(reference)).image
 
     async def fetch(self, reference: str) -> PulledImage:
