@@ -106,22 +106,25 @@ class NodeNetwork:
             overlay_namespace=paths.overlay_namespace,
         )
 
-    async def start(self, expected: Mapping[str, Ports], own: Collection[Sandbox] = ()) -> None:
-        """Create the bridge, keep the `expected` tasks (open ports by id) and the `own` sandboxes, remove the rest.
+    async def start(self, expected: Mapping[str, Ports], sandboxes: Collection[Sandbox] = ()) -> None:
+        """Create the bridge, keep the `expected` tasks (open ports by id) and the `sandboxes`, and remove the rest.
 
         The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
         """
-        for sandbox in own:
+        for sandbox in sandboxes:
             self._addresses.assign(sandbox.id, sandbox.address, sandbox.joining)
         members = {task_id: self._member(task_id) for task_id in self._addresses.held}
         self._published = {task_id: ports for task_id, ports in expected.items() if ports and task_id in members}
         # Do this first, so that the new firewall protects the same addresses as the previous worker's.
-        await self._run(lambda: self._recreate_host_side().start_standalone(own))
+        await self._run(lambda: self._recreate_host_side().start_standalone(sandboxes))
         await self._run(lambda: self._side.start(members, expected))
         self._is_started = True
         if (views := self._views) is not None:
-            await self._run_logging_errors(lambda: self._side.mesh.converge(views))
-        await self._detach_all_except({*expected, *(sandbox.id for sandbox in own)})
+            try:
+                await self._run(lambda: self._side.mesh.converge(views))
+            except (SwarmError, OSError) as error:  # the next resync retries
+                log.warning("failed to check or restore the node's rules", reason=str(error))
+        await self._detach_all_except({*expected, *(sandbox.id for sandbox in sandboxes)})
 
     async def run(self) -> None:
         """Restore the rules and the mesh periodically, and probe the nodes that use Docker Engine, until cancelled."""
@@ -199,7 +202,7 @@ class NodeNetwork:
             await self._run(lambda: self._side.open(task_id, frozenset()))
 
     def published(self) -> Mapping[str, Ports]:
-        """Return the open ports of tasks, by their ids."""
+        """Return the open ports by task id."""
         return self._published
 
     async def set_access(self, container_id: str, access: ContainerAccess) -> None:
@@ -321,13 +324,6 @@ class NodeNetwork:
         existing = await self._run(lambda: [path.name for path in self._settings.namespaces_directory.iterdir()])
         for task_id in sorted({*self._addresses.held, *existing} - set(keep_ids)):
             await self.detach(task_id)
-
-    async def _run_logging_errors(self, work: Callable[[], None]) -> None:
-        """Run `work` and only log a failure; the next resync retries it."""
-        try:
-            await self._run(work)
-        except (SwarmError, OSError) as error:
-            log.warning("failed to check or restore the node's rules", reason=str(error))
 
     async def _run(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)

@@ -51,12 +51,12 @@ class ViewSync:
         self._backend_filter = BackendFilter(self.views)
         self._unreachable: frozenset[PeerPath] = frozenset()
 
-    async def start(self, own: NetworkUpdate | None = None) -> None:
-        """Resync the followers with the last stored views, and with the node's local networks in `own`."""
+    async def start(self, local: NetworkUpdate | None = None) -> None:
+        """Resync the followers with the last stored views, and with the node's local networks in `local`."""
         views = self._file.read() if self._file is not None else Views()
-        if own:
-            self._overlaps.admit(own, Views())
-            views, _ = apply_updates(Views(), [*self._overlaps.filter_updates([as_update(views)], views), own])
+        if local:
+            self._overlaps.admit(local, Views())
+            views, _ = apply_updates(Views(), [*self._overlaps.filter_updates([as_update(views)], views), local])
         self.views = self._latest = views
         self._backend_filter = BackendFilter(views)
         for follower in self._followers:

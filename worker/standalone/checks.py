@@ -50,7 +50,6 @@ class HealthCheck:
         self._reporting = asyncio.Lock()
 
     async def run(self) -> None:
-        """Probe until cancelled."""
         while True:
             began_at = self._clock.now()
             result = None

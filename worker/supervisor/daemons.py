@@ -73,6 +73,9 @@ def daemon_environment() -> dict[str, str]:
 class Daemon:
     """A supervised daemon. Unless `stop` is called, its process outlives this object for the next pyswarmd to adopt."""
 
+    restarts_at_once_if_killed = False
+    """Set for daemons whose clients wait on their sockets: SIGKILL does not indicate a fault, so skip the backoff."""
+
     def __init__(self, name: str, paths: NodePaths) -> None:
         self.name = name
         self.restarts = 0
@@ -214,7 +217,8 @@ class Daemon:
                 return
             self.restarts += 1
             quick_exits += 1
-            if loop.time() - started >= BACKOFF_RESET_SECONDS or self._skips_backoff(status):
+            skips_backoff = self.restarts_at_once_if_killed and status == -signal.SIGKILL
+            if loop.time() - started >= BACKOFF_RESET_SECONDS or skips_backoff:
                 delay_seconds = RESTART_DELAY_FIRST_SECONDS
                 quick_exits = 0
                 self.fails.clear()
@@ -223,10 +227,6 @@ class Daemon:
             log.warning("daemon ended", daemon=self.name, status=status, restart_in_seconds=delay_seconds)
             await asyncio.sleep(delay_seconds)
             delay_seconds = min(delay_seconds * 2, RESTART_DELAY_MAX_SECONDS)
-
-    def _skips_backoff(self, status: int | None) -> bool:  # noqa: ARG002
-        """Whether an exit with this status resets the restart backoff."""
-        return False
 
     def _standard_input(self) -> AbstractContextManager[int]:
         return _filled_pipe("\n".join(self.unlock_keys).encode())

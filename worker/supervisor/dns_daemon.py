@@ -5,7 +5,6 @@ then replaces it, so an upgrade loses no query.
 """
 
 import asyncio
-import signal
 import socket
 import subprocess
 import sys
@@ -27,6 +26,8 @@ STOP_SECONDS = 2.0
 
 
 class DnsDaemon(Daemon):
+    restarts_at_once_if_killed = True
+
     def __init__(self, paths: NodePaths) -> None:
         super().__init__("pyswarm-names", paths)
         self._sockets: DnsSockets | None = None
@@ -68,10 +69,6 @@ class DnsDaemon(Daemon):
         async with self._lock:
             self._paths.names_file.unlink(missing_ok=True)
             await self._end()
-
-    def _skips_backoff(self, status: int | None) -> bool:
-        """Restart at once after SIGKILL: queries are waiting, and being killed does not indicate a fault."""
-        return status == -signal.SIGKILL
 
     @contextmanager
     def _standard_input(self) -> Iterator[int]:

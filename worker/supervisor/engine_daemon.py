@@ -9,7 +9,6 @@ import asyncio
 import fcntl
 import json
 import os
-import signal
 import socket
 import sys
 from contextlib import ExitStack
@@ -35,6 +34,8 @@ _DEFAULT_SOCKET = Path("/run/docker.sock")
 
 
 class EngineDaemon(Daemon):
+    restarts_at_once_if_killed = True
+
     def __init__(self, paths: NodePaths) -> None:
         super().__init__("pyswarm-engine", paths)
         self.problems: list[str] = []
@@ -174,10 +175,6 @@ class EngineDaemon(Daemon):
     def _record_problem(self, error: Exception) -> None:
         log.error("failed to apply the Docker API settings", reason=str(error))
         self.problems.append(str(error).replace("\n", ". "))
-
-    def _skips_backoff(self, status: int | None) -> bool:
-        """Restart at once after SIGKILL: clients are waiting, and being killed does not indicate a fault."""
-        return status == -signal.SIGKILL
 
     async def _run_once(self) -> int | None:
         """Ignore idle exits. After any other exit, restart at once, so that a second process holds the sockets."""

@@ -8,6 +8,7 @@ import os
 import signal
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any
 
 from pyswarm.common.log import get_logger
@@ -392,4 +393,4 @@ def _new_raft_id() -> str:
 
 def _with_request_options(record: NodeRecord, request: requests.NewNodeRequest) -> NodeRecord:
     record = transitions.with_data_path(transitions.with_port(record, request.port), request.data_path_addr)
-    return transitions.with_labels(record, request.labels)
+    return replace(record, labels=request.labels)

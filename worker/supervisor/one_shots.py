@@ -19,7 +19,6 @@ class OneShotRunner(Protocol):
 
 
 def one_shot_runner(paths: NodePaths) -> OneShotRunner:
-    """Return the runner of one-shots for the node at `paths`."""
 
     async def run(module: str, options: Mapping[str, Any]) -> dict[str, Any]:
         paths.state.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -68,8 +68,6 @@ class Readdress:
 
 @dataclass(frozen=True)
 class Leave:
-    """Leave the cluster."""
-
     force: bool = False
 
 

@@ -82,11 +82,6 @@ def with_data_path(record: NodeRecord, address: str) -> NodeRecord:
     return replace(record, data_path_addr=address or record.data_path_addr)
 
 
-def with_labels(record: NodeRecord, labels: tuple[tuple[str, str], ...]) -> NodeRecord:
-    """Set the labels that the node reports."""
-    return replace(record, labels=labels)
-
-
 def with_port(record: NodeRecord, port: int) -> NodeRecord:
     """The node's manager, whenever it has one, serves at this port."""
     return readdressed(replace(record, port=port), record.advertise_addr)

@@ -36,12 +36,12 @@ class KeptVolumes:
         removed = set(names)
         self._store({name: entry for name, entry in self._volumes.items() if name not in removed})
 
-    def _store(self, kept: dict[str, HeldVolume]) -> None:
-        if kept == self._volumes:
+    def _store(self, volumes: dict[str, HeldVolume]) -> None:
+        if volumes == self._volumes:
             return
-        self._volumes = kept
-        required = {name: entry for name, entry in kept.items() if isinstance(entry, RequiredVolume)}
-        services = {name: entry if isinstance(entry, str) else entry.service for name, entry in kept.items()}
+        self._volumes = volumes
+        required = {name: entry for name, entry in volumes.items() if isinstance(entry, RequiredVolume)}
+        services = {name: entry if isinstance(entry, str) else entry.service for name, entry in volumes.items()}
         try:
             if self._required is not None and required != self._required.read():
                 self._required.write(required)

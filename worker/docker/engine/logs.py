@@ -24,14 +24,21 @@ _ROUNDING_SECONDS: Final = 1e-5
 
 
 async def read_logs(
-    client: EngineClient, own: OwnContainers, container_id: str, *, follow: bool, tail: int, since: float, until: float
+    client: EngineClient,
+    containers: OwnContainers,
+    container_id: str,
+    *,
+    follow: bool,
+    tail: int,
+    since: float,
+    until: float,
 ) -> AsyncIterator[pb.LogRecord]:
     """A negative `tail` means all lines. When following, raises Unavailable if the log ends before the container."""
-    target = await own.get(container_id)
+    target = await containers.get(container_id)
     # The Engine can only follow the log of a running container.
     while follow and target.container.state == pb.CREATED and not _has_passed(until):
         await asyncio.sleep(START_POLL_SECONDS)
-        target, tail = await own.get(container_id), -1
+        target, tail = await containers.get(container_id), -1
     read = partial(_request_log, client, target, until=until)
     if not follow or _has_passed(until) or target.container.state == pb.STOPPED:
         async for record in read(follow=False, tail=tail, since=since):
@@ -41,7 +48,7 @@ async def read_logs(
     async for record in read(follow=True, tail=tail, since=since):
         sent.filter_new(LogMessage(pieces=record.pieces))
         yield record
-    if _has_passed(until) or (ended := await own.find(container_id)) is None:
+    if _has_passed(until) or (ended := await containers.find(container_id)) is None:
         return
     if ended.container.state != pb.STOPPED:
         raise _interrupted(container_id)  # an Engine that shuts down may leave the container running

@@ -12,7 +12,7 @@ from pyswarm.worker.docker import membership
 from pyswarm.worker.docker.engine.client import EngineClient
 from pyswarm.worker.docker.engine.windows_files import WindowsFiles
 from pyswarm.worker.docker.windows import security, service_manager
-from pyswarm.worker.docker.windows.layout import log_file, program_directory, secrets_directory
+from pyswarm.worker.docker.windows.layout import log_file, program_directory
 from pyswarm.worker.docker.windows.status_report import StatusReport, report_status
 
 SESSION_SECONDS: Final = 90.0
@@ -20,7 +20,7 @@ SESSION_SECONDS: Final = 90.0
 
 
 def task_files(paths: NodePaths) -> WindowsFiles:
-    return WindowsFiles(secrets_directory(paths), security.make_private)
+    return WindowsFiles(paths.run / "secrets", security.make_private)
 
 
 async def join(

@@ -15,10 +15,6 @@ def log_file(paths: NodePaths) -> Path:
     return paths.logs / "agent.log"
 
 
-def secrets_directory(paths: NodePaths) -> Path:
-    return paths.run / "secrets"
-
-
 def program_directory() -> Path:
     """Return the directory that the archive was unpacked to."""
     return Path(sys.executable).resolve().parents[1]

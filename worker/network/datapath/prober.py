@@ -260,10 +260,9 @@ class DataPathProber:
         own = Peer(views.place.number, hostname, self._data_path.address)
         faults = (Fault(path.tunnel, v, self._rounds.target_of(path)) for path, v in self._rounds.faults.items())
         problems = findings.problems_of(faults, own=own, port=views.place.port)
-        if without_offload := [
-            t.name for tunnel, t in self._taps.items() if not t.offloads and tunnel not in self._offload_trials
-        ]:
-            problems.append(findings.without_offload(own, without_offload))
+        taps = (device for tunnel, device in self._taps.items() if tunnel not in self._offload_trials)
+        if names := [device.name for device in taps if not device.offloads]:
+            problems.append(findings.without_offload(own, names))
         for problem in problems:
             if problem not in self._problems:
                 log.warning(problem.what, remedy=problem.remedy)

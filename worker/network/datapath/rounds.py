@@ -61,17 +61,17 @@ class Verdict(Enum):
     ONLY_SMALL = auto()
 
 
-def paths_of(views: Views, own: DataPath) -> dict[PeerPath, Target]:
+def paths_of(views: Views, local: DataPath) -> dict[PeerPath, Target]:
     """Return the paths that this node must probe."""
     paths: dict[PeerPath, Target] = {}
     groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, _mesh_peers(views), 0)]
     groups += [(tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
     for tunnel, peers, mtu in groups:
-        overhead = tunnel_overhead_bytes(own.address, is_encrypted=tunnel is Tunnel.ENCRYPTED)
+        overhead = tunnel_overhead_bytes(local.address, is_encrypted=tunnel is Tunnel.ENCRYPTED)
         for number in peers:
             if (peer := views.peers.get(number)) is None:
                 continue  # this node
-            path_mtu = min(own.mtu or _DEFAULT_MTU, peer.mtu or _DEFAULT_MTU) - overhead
+            path_mtu = min(local.mtu or _DEFAULT_MTU, peer.mtu or _DEFAULT_MTU) - overhead
             path, full_bytes = PeerPath(tunnel, number), min(path_mtu, mtu or path_mtu)
             if path not in paths or paths[path].full_bytes < full_bytes:
                 paths[path] = Target(peer, full_bytes)

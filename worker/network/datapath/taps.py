@@ -70,7 +70,6 @@ class Tap:
         self._socket.send(probes.encode(probe, full_bytes=min(full_bytes, self._mtu)))
 
     def received(self) -> Iterator[Probe]:
-        """Yield the queued probes."""
         for _ in range(_BATCH_SIZE):
             try:
                 frame = self._socket.recv(_FRAME_BYTES)

@@ -20,7 +20,7 @@ from pyswarm.worker.network.host.plan import (
     Family,
 )
 from pyswarm.worker.network.host.ports import BoundPort
-from pyswarm.worker.network.kernel.scripts import Table, elements
+from pyswarm.worker.network.kernel.scripts import Table, elements, table_definition
 from pyswarm.worker.network.mesh.path_addresses import path_address
 from pyswarm.worker.network.rtnetlink import Address, Link
 
@@ -123,10 +123,7 @@ def table(name: Table, policy: Policy, members: Members) -> str:
             f"ip6 daddr {SUBNET6} ct status dnat {set_mark}",
         ],
     }
-    body = "".join(
-        f"  {header} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for header, lines in blocks.items()
-    )
-    return f"table {name} {{\n{body}}}\n" + update(name, old=Members(), new=members)
+    return table_definition(name, blocks) + update(name, old=Members(), new=members)
 
 
 def update(name: Table, *, old: Members, new: Members) -> str:
@@ -151,8 +148,8 @@ def interface_bound(
     interfaces = [(addr.link, ip_interface((addr.address, addr.prefix_length))) for addr in addresses]
 
     def is_on_one_interface(address: str) -> bool:
-        own = [interface.ip for _, interface in interfaces if str(interface.ip) == address]
-        on_link = {index for index, interface in interfaces if own and own[0] in interface.network}
+        matches = [interface.ip for _, interface in interfaces if str(interface.ip) == address]
+        on_link = {index for index, interface in interfaces if matches and matches[0] in interface.network}
         return len(on_link) == 1 and not on_link & routed_to
 
     return frozenset(port for port in ports if is_on_one_interface(port.address))

@@ -9,7 +9,6 @@ pair instead: the address, which may be "", and the `Joining`. Standalone contai
 
 import errno
 import os
-from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
@@ -36,7 +35,7 @@ class Addresses:
         self._file = -1
         self._lines = 0
         self._entries = _read(file) if file is not None else {}
-        self._held = {id: entry if isinstance(entry, str) else entry[0] for id, entry in self._entries.items()}
+        self.held = {id: entry if isinstance(entry, str) else entry[0] for id, entry in self._entries.items()}
         if file is None:
             return
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -45,10 +44,6 @@ class Addresses:
         except OSError as error:
             log.warning("failed to compact the address file; appending to it", file=file, reason=error)
             self._file = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
-
-    @property
-    def held(self) -> Mapping[str, str]:
-        return self._held
 
     def joining_of(self, task_id: str) -> Joining:
         """Return a task's attachment options, or the defaults for an unknown task."""
@@ -59,11 +54,11 @@ class Addresses:
         """Raises OSError if the write fails; the address is then not assigned."""
         entry = address if joining == PLAIN else (address, joining)
         self._append(task_id, entry)
-        self._held[task_id], self._entries[task_id] = address, entry
+        self.held[task_id], self._entries[task_id] = address, entry
 
     def release(self, task_id: str) -> None:
         """If the write fails, the next process releases the address when it finds that the task is gone."""
-        if self._held.pop(task_id, None) is not None:
+        if self.held.pop(task_id, None) is not None:
             del self._entries[task_id]
             try:
                 self._append(task_id, None)

@@ -46,16 +46,12 @@ class Links:
     """The links of this node. Methods block briefly: call them from a worker thread, one at a time."""
 
     def __init__(self) -> None:
-        self._rtnl = RtnetlinkSocket()
-        self.retired = RetiredLinks(self._rtnl)
+        self.rtnl = RtnetlinkSocket()
+        self.retired = RetiredLinks(self.rtnl)
         self._namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
-    @property
-    def rtnl(self) -> RtnetlinkSocket:
-        return self._rtnl
-
     def close(self) -> None:
-        self._rtnl.close()
+        self.rtnl.close()
         os.close(self._namespace)
 
     def ensure_bridge(self, address: str, prefix_length: int) -> None:
@@ -65,23 +61,23 @@ class Links:
         """
         # Set a fixed hardware address. Otherwise the bridge takes the lowest of its ports', and every container briefly
         # loses its gateway when that port's container exits.
-        self._rtnl.execute([rtnetlink.new_bridge(BRIDGE, hardware_address_of(address))], accept=EXISTS)
+        self.rtnl.execute([rtnetlink.new_bridge(BRIDGE, hardware_address_of(address))], accept=EXISTS)
         index = socket.if_nametoindex(BRIDGE)
-        self._rtnl.execute([rtnetlink.link_up(index)])
-        self._rtnl.execute([rtnetlink.new_address(index, address, prefix_length)], accept=EXISTS)
+        self.rtnl.execute([rtnetlink.link_up(index)])
+        self.rtnl.execute([rtnetlink.new_address(index, address, prefix_length)], accept=EXISTS)
         _set_ipv4_sysctls()
 
     def ensure_ipv6(self) -> None:
         """Make the bridge the IPv6 gateway too. Idempotent. Raises FailedPrecondition without IPv6."""
         _set_ipv6_sysctls()
         index = socket.if_nametoindex(BRIDGE)
-        self._rtnl.execute(
+        self.rtnl.execute(
             [rtnetlink.new_address(index, gateway, SUBNET6.prefixlen) for gateway in _IPV6_GATEWAYS], accept=EXISTS
         )
 
     def bridge(self) -> Link | None:
         """Return the bridge if it exists. Raises FailedPrecondition if another kind of link has its name."""
-        link = self._rtnl.link(BRIDGE)
+        link = self.rtnl.link(BRIDGE)
         if link is not None and link.kind != "bridge":
             raise FailedPrecondition(
                 f"link {BRIDGE} is not a bridge", remedy=f"Delete or rename it on the node: `ip link delete {BRIDGE}`."
@@ -93,20 +89,20 @@ class Links:
     ) -> list[str]:
         """Restore the attributes, sysctls, addresses and routes of the existing bridge; return what differed."""
         # The MTU comes first: below 1280 a link has no IPv6 sysctls.
-        restored = restore_link(self._rtnl, BRIDGE, LinkState(ETHERNET_MTU, hardware_address))
+        restored = restore_link(self.rtnl, BRIDGE, LinkState(ETHERNET_MTU, hardware_address))
         restored += _set_ipv4_sysctls()
         if has_ipv6:
             restored += _set_ipv6_sysctls()
             route = prefix_route(str(SUBNET6.network_address), SUBNET6.prefixlen, GATEWAY6)
             addresses = tuple((gateway, SUBNET6.prefixlen) for gateway in _IPV6_GATEWAYS)
-            restored += restore_link(self._rtnl, BRIDGE, LinkState(addresses=addresses, routes=(route,)))
+            restored += restore_link(self.rtnl, BRIDGE, LinkState(addresses=addresses, routes=(route,)))
         routes = tuple(_subnet_route(*gateway) for gateway in gateways)
-        restored += restore_link(self._rtnl, BRIDGE, LinkState(addresses=tuple(gateways), routes=routes))
-        return restored + restore_local_routes(self._rtnl, BRIDGE, [address for address, _ in gateways])
+        restored += restore_link(self.rtnl, BRIDGE, LinkState(addresses=tuple(gateways), routes=routes))
+        return restored + restore_local_routes(self.rtnl, BRIDGE, [address for address, _ in gateways])
 
     def restore_uplink_forwarding(self, data_address: str) -> list[str]:
         """Enable IPv4 forwarding on the links with a default route or the data address, and on no others."""
-        indexes = [addr.link for addr in self._rtnl.addresses(family=socket.AF_INET) if addr.address == data_address]
+        indexes = [addr.link for addr in self.rtnl.addresses(family=socket.AF_INET) if addr.address == data_address]
         restored = []
         for name in sorted({*default_route_links(), *map(socket.if_indextoname, indexes)}):
             with suppress(FileNotFoundError):  # the link was deleted since
@@ -127,7 +123,7 @@ class Links:
         if restored:
             resize = rtnetlink.set_link(name, mtu=max(link.mtu, ETHERNET_MTU))
             requests = [resize, *_port_requests(name, bridge), rtnetlink.port_isolated(name, is_isolated=False)]
-            self._rtnl.execute(requests, accept=GONE)
+            self.rtnl.execute(requests, accept=GONE)
         return restored
 
     def delete_inner_end(self, namespace: Path) -> None:
@@ -138,14 +134,14 @@ class Links:
 
     def add_bridge_ports(self, names: Iterable[str]) -> None:
         """Add these links to the bridge, skipping those that do not exist."""
-        bridge, existing = socket.if_nametoindex(BRIDGE), {link.name for link in self._rtnl.links()}
+        bridge, existing = socket.if_nametoindex(BRIDGE), {link.name for link in self.rtnl.links()}
         for name in existing.intersection(names):
-            self._rtnl.execute(_port_requests(name, bridge), accept=GONE)
+            self.rtnl.execute(_port_requests(name, bridge), accept=GONE)
 
     def remove_bridge_address(self, address: str, prefix_length: int) -> None:
         """Remove an address from the node's bridge, with the route to its subnet."""
         index = socket.if_nametoindex(BRIDGE)
-        self._rtnl.execute([rtnetlink.del_address(index, address, prefix_length)], accept=(errno.EADDRNOTAVAIL,))
+        self.rtnl.execute([rtnetlink.del_address(index, address, prefix_length)], accept=(errno.EADDRNOTAVAIL,))
 
     def create_veth(
         self, name: str, namespace: Path, address: str, prefix_length: int, gateway: str, joining: Joining = PLAIN
@@ -169,19 +165,19 @@ class Links:
         ]
         with namespaces.create_and_run_here(namespace, RtnetlinkSocket) as rtnl:
             rtnl.execute(requests, accept=EXISTS)
-            self._rtnl.execute(_port_requests(name, bridge))
+            self.rtnl.execute(_port_requests(name, bridge))
             # The address's previous owner may have had another hardware address.
             stale_neighbour = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
-            self._rtnl.execute([rtnetlink.del_neighbour(stale_neighbour)], accept=GONE)
-            await_carrier((rtnl, joining.link), (self._rtnl, name), (self._rtnl, BRIDGE))
+            self.rtnl.execute([rtnetlink.del_neighbour(stale_neighbour)], accept=GONE)
+            await_carrier((rtnl, joining.link), (self.rtnl, name), (self.rtnl, BRIDGE))
             if joining.has_ipv6:
                 await_ipv6_address(rtnl, address6_of(address))
                 for gateway6 in _IPV6_GATEWAYS:
-                    await_ipv6_address(self._rtnl, gateway6)
+                    await_ipv6_address(self.rtnl, gateway6)
 
     def delete(self, name: str) -> None:
         """Delete a link and its peer, if it exists."""
-        self._rtnl.execute([rtnetlink.del_link(name)], accept=GONE)
+        self.rtnl.execute([rtnetlink.del_link(name)], accept=GONE)
 
 
 def container_link_state(address: str, prefix_length: int, gateway: str, joining: Joining) -> LinkState:
@@ -229,8 +225,9 @@ def _subnet_route(address: str, prefix_length: int) -> Route:
 
 
 def _set_ipv4_sysctls() -> list[str]:
+    changed = sysctls.set_sysctls({"ipv4/ip_forward": 1})
     # route_localnet lets the machine itself reach published ports at 127.0.0.1.
-    return sysctls.forward_ipv4() + sysctls.set_of_link("ipv4", BRIDGE, forwarding=1, route_localnet=1)
+    return changed + sysctls.set_of_link("ipv4", BRIDGE, forwarding=1, route_localnet=1)
 
 
 def _set_ipv6_sysctls() -> list[str]:

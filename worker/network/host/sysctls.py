@@ -49,10 +49,6 @@ def set_of_link(version: str, link: str, **values: int) -> list[str]:
     return set_sysctls({f"{version}/conf/{link}/{name}": value for name, value in values.items()})
 
 
-def forward_ipv4() -> list[str]:
-    return set_sysctls({"ipv4/ip_forward": 1})
-
-
 def forward_ipv6() -> list[str]:
     """Enable IPv6 forwarding, and keep accepting router advertisements on the links that accept them now.
 

@@ -1,6 +1,6 @@
 """Helpers that build nft scripts (pure): add and delete elements, remove tables, and replace a table without a gap."""
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import NamedTuple
 
 
@@ -15,6 +15,12 @@ class Table(NamedTuple):
     def shadow(self) -> "Table":
         """The table that stands in for this one while it is replaced."""
         return Table(self.family, f"{self.name}_double")
+
+
+def table_definition(table: Table, blocks: Mapping[str, Iterable[str]]) -> str:
+    """Return a script that creates a table. `blocks` maps the header of each chain, set or map to its lines."""
+    body = (f"  {name} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for name, lines in blocks.items())
+    return f"table {table} {{\n{''.join(body)}}}\n"
 
 
 def elements(verb: str, table: Table, name: str, items: Iterable[str]) -> str:

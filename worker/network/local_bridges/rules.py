@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.worker.network.host.plan import BRIDGE, HAIRPIN_PRIORITY, LOCAL_BRIDGE_GROUP, LOCAL_BRIDGES_TABLE, MESH
-from pyswarm.worker.network.kernel.scripts import Table, elements
+from pyswarm.worker.network.kernel.scripts import Table, elements, table_definition
 from pyswarm.worker.network.local_bridges.layout import PORT_GROUP, LocalNetwork
 
 TABLE = LOCAL_BRIDGES_TABLE
@@ -62,10 +62,7 @@ def table_script(table: Table, members: Collection[Element], *, mark: int, allow
         **_forward_chains(allow_direct_routing=allow_direct_routing),
         **_outgoing_chains(mark),
     }
-    body = "".join(
-        f"  {header} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for header, lines in blocks.items()
-    )
-    return f"table {table} {{\n{body}}}\n" + change(table, removed=(), added=members)
+    return table_definition(table, blocks) + change(table, removed=(), added=members)
 
 
 def _host_chains() -> dict[str, list[str]]:

@@ -122,10 +122,7 @@ def table_script(table: Table, *, ports: Collection[EnginePort], address: str, m
             f"ip saddr {address} ct direction original {from_loopback} ip saddr set ct original ip saddr",
             f"{is_marked} tcp flags syn tcp option maxseg size set rt mtu",
         ]
-    body = "".join(
-        f"  {header} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for header, lines in blocks.items()
-    )
-    return f"table {table} {{\n{body}}}\n" + _changes(table, old=(), new=ports)
+    return scripts.table_definition(table, blocks) + _changes(table, old=(), new=ports)
 
 
 def _changes(table: Table, *, old: Collection[EnginePort], new: Collection[EnginePort]) -> str:

@@ -100,43 +100,37 @@ class Mesh:
 
     def set_local_tasks(self, tasks: dict[Port, int]) -> None:
         """Record how many local tasks have these ports open. A failure is only logged, and `resync` repairs it."""
-        if self._applied is None or self._needs_resync:
-            return
-        state, _ = self._applied
-        try:
-            with self._changing():
-                for port, count in tasks.items():
-                    state.set_local_tasks(port, count)
-                self._run(state.slots.script())
-        except (SwarmError, OSError) as error:
-            log.warning("failed to update this node's task counts in the routing mesh", reason=str(error))
+
+        def change(state: MeshState) -> None:
+            for port, count in tasks.items():
+                state.set_local_tasks(port, count)
+
+        self._update_slots(change, "failed to update this node's task counts in the routing mesh")
 
     def set_reached(self, reached: frozenset[int]) -> None:
         """Set the peers that answer through the tunnel; until the first call, all do. A failure is only logged."""
         self._reached = reached
-        if self._applied is None or self._needs_resync:
-            return
-        state, _ = self._applied
-        try:
-            with self._changing():
-                state.set_reached(reached)
-                self._run(state.slots.script())
-        except (SwarmError, OSError) as error:
-            log.warning("failed to update the reachable nodes in the routing mesh", reason=str(error))
+        message = "failed to update the reachable nodes in the routing mesh"
+        self._update_slots(lambda state: state.set_reached(reached), message)
 
     def set_unreachable(self, nodes: frozenset[int]) -> None:
         """Skip these peers for the ports that are also served elsewhere. A failure is only logged."""
         self._unreachable = nodes
+        message = "failed to take unreachable nodes out of the routing mesh"
+        self._update_slots(lambda state: state.set_unreachable(nodes), message)
+
+    def _update_slots(self, change: Callable[[MeshState], set[Port] | None], failure_message: str) -> None:
+        """Apply `change` to a mesh that is set up. `change` returns the ports whose flows may have become stale."""
         if self._applied is None or self._needs_resync:
             return
         state, _ = self._applied
         try:
             with self._changing():
-                affected_ports = state.set_unreachable(nodes)
+                affected_ports = change(state)
                 self._run(state.slots.script())
-                self._forwarded.flush_stale(state, affected_ports)
+                self._forwarded.flush_stale(state, affected_ports or ())
         except (SwarmError, OSError) as error:
-            log.warning("failed to take unreachable nodes out of the routing mesh", reason=str(error))
+            log.warning(failure_message, reason=str(error))
 
     def invalidate(self) -> None:
         """Make the next call compare everything and rewrite the tables."""

@@ -124,7 +124,7 @@ class Overlay:
             group.create_task(flush_loop, name="delete-stale-flows")
 
     async def repair(self) -> None:
-        """Restore now what other programs have removed or changed."""
+        """Restore what other programs have removed or changed."""
         await self._with_router(lambda router: router.repair(self._views))
 
     async def repair_details(self) -> None:

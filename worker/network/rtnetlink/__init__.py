@@ -36,11 +36,9 @@ from pyswarm.worker.network.rtnetlink.neighbours import (
 )
 from pyswarm.worker.network.rtnetlink.retired import RetiredLinks
 from pyswarm.worker.network.rtnetlink.routing import (
-    BLACKHOLE,
     KERNEL_PROTOCOL,
     LOCAL_TABLE,
     MAIN_TABLE,
-    STATIC_PROTOCOL,
     UNREACHABLE,
     Route,
     Rule,
@@ -56,7 +54,6 @@ from pyswarm.worker.network.rtnetlink.wire import Request
 
 __all__ = [
     "ALIAS_BYTES",
-    "BLACKHOLE",
     "EXISTS",
     "GONE",
     "KERNEL_PROTOCOL",
@@ -64,7 +61,6 @@ __all__ = [
     "LOCAL_TABLE",
     "LOOPBACK_INDEX",
     "MAIN_TABLE",
-    "STATIC_PROTOCOL",
     "UNREACHABLE",
     "Address",
     "FdbEntry",

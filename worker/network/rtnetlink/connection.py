@@ -106,7 +106,7 @@ class RtnetlinkSocket:
         return True
 
     def is_local_address(self, address: str) -> bool:
-        """Whether an address receives packets. The kernel activates an IPv6 one asynchronously, even without DAD."""
+        """Whether an address receives packets. The kernel activates IPv6 addresses asynchronously, even without DAD."""
         return any(route.destination == address for route in self.routes(LOCAL_TABLE))
 
     def disable_gro(self, name: str) -> None:

@@ -21,7 +21,7 @@ MAIN_TABLE, LOCAL_TABLE = 254, 255
 KERNEL_PROTOCOL, STATIC_PROTOCOL = 2, 4
 """The protocol field of a route or rule, which identifies its creator."""
 
-UNICAST, LOCAL, BLACKHOLE, UNREACHABLE = 1, 2, 6, 7
+UNICAST, LOCAL, UNREACHABLE = 1, 2, 7
 """Kinds of routes."""
 
 _HEADER = struct.Struct("=BBBBBBBBI")

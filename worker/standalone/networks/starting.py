@@ -40,11 +40,6 @@ class JoinResult(Struct, frozen=True):
     linked: tuple[Linked, ...] = ()
     shares_with: str = ""
 
-    @property
-    def hosts(self) -> tuple[str, ...]:
-        """Return "name:address" for its links."""
-        return tuple(line for link in self.linked for line in link.hosts)
-
 
 def joined_as(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linked, ...] = ()) -> JoinResult:
     if sandbox.alone_on == HOST:

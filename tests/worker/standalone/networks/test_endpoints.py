@@ -340,7 +340,7 @@ def test_a_container_may_share_a_namespace_or_have_no_link(node: Node) -> None:
             await nets.leave(id_of("side"))
             assert reaches(node.machine.path, node.address("first"))
             linked = StandaloneSpec("linked", endpoints=(StandaloneEndpoint("bridge", links=("first:one",)),))
-            assert f"one:{node.address('first')}" in (await nets.join(id_of("linked"), linked)).hosts
+            assert f"one:{node.address('first')}" in (await nets.join(id_of("linked"), linked)).linked[0].hosts
             with pytest.raises(FailedPrecondition, match="non running container"):
                 await node.start("late", "container:unknown")
 
