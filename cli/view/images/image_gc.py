@@ -49,7 +49,7 @@ def gc_rows(plan: GcPlan, images: Sequence[StoredImage], *, now: float) -> list[
     def gc_status(image: str) -> str:
         if not plan.mark_percent or image not in ranks:
             return f"stays: {plan.keep_reasons.get(image, 'nothing is removed here')}"
-        return f"removal order {ranks[image]}, frees {size(plan.freed_bytes[image])}"
+        return f"leaves as number {ranks[image]}, frees {size(plan.freed_bytes[image])}"
 
     return [
         {

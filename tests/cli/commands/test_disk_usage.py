@@ -102,7 +102,7 @@ def test_verbose_df_shows_shared_image_sizes_and_volume_users(pyswarm: Any) -> N
         [line.split() for line in table.splitlines()] for table in sections[1::2]
     )
     assert [" ".join(line[4:]) for line in old[1:]] == [
-        "removal order 1, frees 500kB",
+        "leaves as number 1, frees 500kB",
         "stays: needed by a container",
     ]
     assert images[1] == ["web", "1", "a" * 12, "5", "minutes", "ago", "1.5MB", "1MB", "500kB", "2"]
