@@ -24,5 +24,5 @@ def shown(*names: str) -> str:
     return ", ".join(names if is_visible is None else dict.fromkeys(n if is_visible(n) else HIDDEN for n in names))
 
 
-def shown_volume_error(error: str) -> str:
+def mask_volume_error(error: str) -> str:
     return error if name_filter.get() is None else VOLUME_ERROR

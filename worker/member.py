@@ -35,7 +35,7 @@ from pyswarm.worker.conditions.exits import report_exits
 from pyswarm.worker.conditions.monitor import ConditionMonitor
 from pyswarm.worker.conditions.probes import NodeProbes
 from pyswarm.worker.image_peers.distribution import ImageDistribution, hold_image
-from pyswarm.worker.network.datapath.describe import data_path_of
+from pyswarm.worker.network.datapath.describe import detect_data_path
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.peer_listener import PeerListener
 from pyswarm.worker.runtime.client import RuntimeClient
@@ -64,7 +64,7 @@ async def create_member(
 def _detect_data_path(paths: NodePaths, node: NodeRecord) -> DataPath:
     # A route to a local address has that address as its source, but the advertised address may belong to a router.
     towards = node.advertise_addr or (node.managers[0].addr if node.managers else "")
-    return data_path_of(paths, address=node.data_path_addr, towards=towards)
+    return detect_data_path(paths, address=node.data_path_addr, towards=towards)
 
 
 class NativeMember:

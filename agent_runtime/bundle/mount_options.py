@@ -92,7 +92,7 @@ def _parse(options: tuple[str, ...]) -> MountOptions:
     return MountOptions(attributes, recursive, propagation, frozenset(runtime_options), tuple(data))
 
 
-def known() -> set[str]:
+def generic_option_names() -> set[str]:
     """Return the generic options, which are not passed to the file system."""
     recursive = {f"r{name}" for name in (*_SET, *_CLEAR, *_PROPAGATION)}
     return {*_SET, *_CLEAR, *_PROPAGATION, *_RUNTIME_OPTIONS, *recursive}

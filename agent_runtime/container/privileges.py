@@ -124,7 +124,7 @@ class PrivilegeSetup:
     def open_shared(self, spec: Spec, close_later: Callable[[int], int]) -> dict[str, int]:
         """Open the namespaces and mounts shared with other containers, keyed by their `Handover` names."""
         opened = {
-            f"namespace {ns.type}": close_later(first_process(self._state, ns.path, ns.type))
+            f"namespace {ns.type}": close_later(open_container_pidfd(self._state, ns.path, ns.type))
             for ns in spec.linux.namespaces
             if ns.path.startswith(OF_CONTAINER)
         }
@@ -164,7 +164,7 @@ def _block_device(path: str) -> tuple[int, int]:
     return os.major(status.st_rdev), os.minor(status.st_rdev)
 
 
-def first_process(state: StateDirectory, mode: str, kind: str) -> int:
+def open_container_pidfd(state: StateDirectory, mode: str, kind: str) -> int:
     """Return a pidfd of the container named in `mode`, to join its `kind` namespace. Raises FailedPrecondition."""
     other = mode.removeprefix(OF_CONTAINER)
     check_id(other)

@@ -52,7 +52,7 @@ def run(arguments: argparse.Namespace, messages: Messages) -> int:
 
 
 def _default_root(arguments: argparse.Namespace) -> Path:
-    is_rootless = arguments.in_user_namespace or rootless.is_ordinary_user() or rootless.is_users_root()
+    is_rootless = arguments.in_user_namespace or rootless.is_ordinary_user() or rootless.is_root_in_user_namespace()
     return rootless.default_root() if is_rootless else DEFAULT_ROOT
 
 

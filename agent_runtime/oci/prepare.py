@@ -33,7 +33,7 @@ _NS_GET_NSTYPE = 0xB703
 
 def rootfs_path(spec: Spec, bundle: Path) -> Path:
     """Return the directory of the rootfs. Raises InvalidConfig."""
-    with in_its_mount_namespace(spec):
+    with in_joined_mount_namespace(spec):
         path = Path(os.path.realpath(bundle / spec.root.path))
         if not path.is_dir():
             reject("root.path", f"no such directory: {path}")
@@ -41,7 +41,7 @@ def rootfs_path(spec: Spec, bundle: Path) -> Path:
 
 
 @contextmanager
-def in_its_mount_namespace(spec: Spec) -> Iterator[None]:
+def in_joined_mount_namespace(spec: Spec) -> Iterator[None]:
     """If the container joins a mount namespace, enter it temporarily to resolve the paths of config.json: the rootfs
     may be mounted only there. Raises InvalidConfig.
     """
@@ -122,7 +122,7 @@ def open_all(
     state_dir: Path,
 ) -> None:
     """Open everything but the pipes. `state_dir` lasts as long as the container. Raises InvalidConfig, OSError."""
-    with in_its_mount_namespace(spec):
+    with in_joined_mount_namespace(spec):
         opened.add("rootfs", _clone_rootfs(rootfs, spec.linux.rootfs_propagation))
         _open_sources(spec, bundle, opened)
     for index, path in enumerate(cgroup_files):

@@ -42,7 +42,7 @@ def is_ordinary_user() -> bool:
     return "CAP_SYS_ADMIN" not in own_capabilities("CapEff")
 
 
-def is_users_root() -> bool:
+def is_root_in_user_namespace() -> bool:
     """Whether an ordinary user has made us root of a user namespace, as rootless podman does, so /run is off limits."""
     return in_user_namespace() and bool(os.environ.get("XDG_RUNTIME_DIR"))
 

@@ -45,7 +45,7 @@ FLAGS: dict[str, tuple[str, str, Callable[[str], Any]]] = {
 def update(root: StateRoot, container: Container, arguments: argparse.Namespace, warn: Callable[[str], None]) -> None:
     """Change the limits. Raises InvalidConfig, InvalidArgument; limits written before the error stay in effect."""
     require_status(status_of(root, container), (CREATED, RUNNING, PAUSED), "update", container.id)
-    resources = wanted_resources(arguments)
+    resources = requested_update_resources(arguments)
     cgroup = ContainerCgroup.required(container.cgroup, "limit it")
     cgroup.apply(resources)
     for warning in cgroup.ignored(resources):
@@ -54,7 +54,7 @@ def update(root: StateRoot, container: Container, arguments: argparse.Namespace,
         scope.limit(scope.Scope(container.scope, "", in_user_namespace()), resources, cgroup.current_limits())
 
 
-def wanted_resources(arguments: argparse.Namespace) -> Resources:
+def requested_update_resources(arguments: argparse.Namespace) -> Resources:
     """Return the resources requested on the command line. Raises InvalidConfig, InvalidArgument."""
     if arguments.resources:
         try:

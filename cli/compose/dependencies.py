@@ -64,7 +64,9 @@ def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Wa
     return [by_name[spec.name] for spec in specs]
 
 
-def with_awaited_running_once(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
+def without_restart_of_awaited(
+    services: Section, specs: Sequence[ServiceSpec], warnings: Warnings
+) -> list[ServiceSpec]:
     """Default to Compose's `restart: "no"`, instead of Swarm's policy, for services whose completion is awaited.
 
     Warns if the file itself asks to restart such a service. `specs` are in the order of the entries.
@@ -92,7 +94,7 @@ def _find_cycle(specs: Iterable[ServiceSpec]) -> list[str]:
     return []
 
 
-def names_alone(depends_on: Node) -> Node:
+def depends_on_as_list(depends_on: Node) -> Node:
     """Return `depends_on` as the list that Docker takes."""
     if not isinstance(depends_on, Table):
         return depends_on

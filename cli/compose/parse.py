@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyswarm.cli.compose.containers.companions import companion_entries, map_container_tables
 from pyswarm.cli.compose.containers.mounts import MountSources
 from pyswarm.cli.compose.containers.variables import ReadText, with_env_files_inlined
-from pyswarm.cli.compose.dependencies import with_awaited_running_once, without_cycles
+from pyswarm.cli.compose.dependencies import without_cycles, without_restart_of_awaited
 from pyswarm.cli.compose.document import (
     FilePosition,
     Node,
@@ -130,7 +130,7 @@ def _stack_of(
     names = services.table.entries.keys()
     context = StackContext(stack, environment, unread, secrets, configs, sources, read_text, names, networks.of_service)
     specs = [_service(services, name, context, warnings) for name in names]
-    specs = with_awaited_running_once(services, without_cycles(services, specs, warnings), warnings)
+    specs = without_restart_of_awaited(services, without_cycles(services, specs, warnings), warnings)
     return StackFile(
         tuple(specs),
         warnings.lines(),

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import yaml
 
-from pyswarm.cli.compose.dependencies import CONDITIONS_KEY, has_conditions, names_alone
+from pyswarm.cli.compose.dependencies import CONDITIONS_KEY, depends_on_as_list, has_conditions
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.loader.comments import COMMANDS
 from pyswarm.cli.compose.reader import FALSE, TRUE, is_boolean
@@ -106,7 +106,7 @@ def _entries(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
         if subpath == f"{_SERVICE}.depends_on" and has_conditions(value):
             yield CONDITIONS_KEY, value, "x"
         if not is_omitted and subpath not in _REJECTED_BY_DOCKER:
-            yield key, names_alone(value) if subpath == f"{_SERVICE}.depends_on" else value, subpath
+            yield key, depends_on_as_list(value) if subpath == f"{_SERVICE}.depends_on" else value, subpath
 
 
 def _typed(scalar: Scalar, path: str) -> str:

@@ -153,7 +153,7 @@ class FailoverChannel:
     def _watch_roots(self, connection: Connection) -> None:
         if connection is not self._watched:
             self._watched = connection
-            self._connector.keep_learning(connection)
+            self._connector.watch_cluster_contact(connection)
 
 
 class _Attempts:

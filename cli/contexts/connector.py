@@ -84,7 +84,7 @@ class Connector:
             return False
         return True
 
-    def keep_learning(self, connection: Connection) -> None:
+    def watch_cluster_contact(self, connection: Connection) -> None:
         """Follow changes of the roots while a long command runs, so that it can reconnect after a root rotation."""
 
         async def follow() -> None:

@@ -37,7 +37,7 @@ def find_image(name: str, images: Collection[pb.Image]) -> pb.Image:
     return matching[0] if len(matching) == 1 else _NO_IMAGE
 
 
-def is_called(image: pb.Image, name: str) -> bool:
+def is_image_name(image: pb.Image, name: str) -> bool:
     """Whether `name`, by which the image was found, is one of its names rather than its id."""
     return not image.id.startswith("sha256:" + name.removeprefix("sha256:"))
 

@@ -49,7 +49,7 @@ def parse_dockerfile(text: str, file: str = "Dockerfile") -> Dockerfile:
     warnings = list(lines.warnings)
     if "syntax" in lines.directives:
         frontend, place = lines.directives["syntax"]
-        if not is_our_frontend(frontend):
+        if not is_supported_frontend(frontend):
             raise place.error(f"the frontend {frontend} is not supported", FRONTEND_REMEDY, frontend)
     if "check" in lines.directives:
         warnings.append(f"{file}: `# check` has no effect: build checks are not supported")
@@ -90,7 +90,7 @@ def parse_instructions(texts: Iterable[str], what: str) -> list[Instruction]:
     return instructions
 
 
-def is_our_frontend(reference: str) -> bool:
+def is_supported_frontend(reference: str) -> bool:
     """Whether an image is any version of Docker's own frontend, from any mirror."""
     path, _, last = reference.strip().partition(" ")[0].partition("@")[0].rpartition("/")
     return f"{path.rpartition('/')[2]}/{last.partition(':')[0]}" in _SUPPORTED_FRONTENDS

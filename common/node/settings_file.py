@@ -14,7 +14,7 @@ from pathlib import Path
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.log import configure, get_logger
 from pyswarm.common.node.data_root import data_root_error
-from pyswarm.common.node_config.parse import ParsedConfig, complete, read_given, read_text
+from pyswarm.common.node_config.parse import ParsedConfig, complete, read_text, validate_config_values
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.paths import NodePaths
@@ -86,7 +86,9 @@ def _with_usable_data_root(paths: NodePaths, config: ParsedConfig) -> ParsedConf
     if not (error := data_root_error(paths, config.settings.data_root)):
         return config
     current = {"data-root": str(paths.data_root)} if paths.data_root != paths.runtime else {}
-    rest = read_given({name: value for name, value in config.given.items() if name != "data-root"} | current)
+    rest = validate_config_values(
+        {name: value for name, value in config.given.items() if name != "data-root"} | current
+    )
     return ParsedConfig(rest.settings, rest.given, (*config.mistakes, f"data-root: {error}"))
 
 
@@ -94,16 +96,16 @@ def _parse_file(file: Path) -> ParsedConfig:
     try:
         return read_text(file.read_bytes())
     except FileNotFoundError:
-        return read_given({})
+        return validate_config_values({})
     except OSError as error:
-        config = read_given({})
+        config = validate_config_values({})
         return ParsedConfig(config.settings, config.given, (f"failed to read the file: {error.strerror}",))
 
 
 def _read_saved(file: Path) -> ParsedConfig | None:
     """Return the last effective settings; None if no daemon of this version has run, or the file is damaged."""
     try:
-        return read_given(json.loads(file.read_bytes()))
+        return validate_config_values(json.loads(file.read_bytes()))
     except (OSError, ValueError, AttributeError):
         return None
 

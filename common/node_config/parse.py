@@ -39,10 +39,10 @@ def read_text(content: bytes) -> ParsedConfig:
         return ParsedConfig(settings_of({}), {}, ("invalid TOML: brackets are nested too deeply",))
     except ValueError as error:
         return ParsedConfig(settings_of({}), {}, (f"invalid TOML: {error}{_line_of(error, text)}",))
-    return read_given(dict(_settings_in(document)))
+    return validate_config_values(dict(_settings_in(document)))
 
 
-def read_given(raw: Given) -> ParsedConfig:
+def validate_config_values(raw: Given) -> ParsedConfig:
     """Validate settings by name. Invalid ones are treated as unset."""
     valid, mistakes = {}, []
     for name, value in raw.items():

@@ -14,10 +14,10 @@ from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 OVERLAP_SECONDS = 10.0
 """How far the lines of one node may lag behind those of another without being lost."""
 
-Ask = Callable[[LogOptions], AsyncIterator[LogMessage]]
+OpenLogStream = Callable[[LogOptions], AsyncIterator[LogMessage]]
 
 
-async def follow_logs(open_stream: Ask, options: LogOptions) -> AsyncIterator[LogMessage]:
+async def follow_logs(open_stream: OpenLogStream, options: LogOptions) -> AsyncIterator[LogMessage]:
     """Yield lines and notes until the service is removed. Raises Unavailable after a long outage of the managers."""
     deduplicator, retry = LogDeduplicator(), ReconnectPolicy(may_be_silent=True)
     request, has_started, started_at = options, False, SYSTEM_CLOCK.now()

@@ -18,7 +18,7 @@ from pyswarm.proto.errors import FailedPrecondition
 _NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME of OpenSSL's x509_vfy.h."""
 
-EXCHANGES_SURVIVED = 10
+CERTIFICATE_READ_ATTEMPTS = 10
 """How often a reader retries when a concurrent renewal replaces the files."""
 
 ROOT_CA = "root-ca.crt"
@@ -48,7 +48,7 @@ def read_certificates(directory: Path) -> Certificates:
     `.old`. Once its files are deleted, the new directory is read instead.
     """
     failure: OSError | None = None
-    for name in (directory, directory.with_name(directory.name + ".old")) * EXCHANGES_SURVIVED:
+    for name in (directory, directory.with_name(directory.name + ".old")) * CERTIFICATE_READ_ATTEMPTS:
         try:
             if (certificates := _read_unless_replaced(name)) is not None:
                 return certificates

@@ -121,7 +121,7 @@ def as_sent_of(request: Json, spec: ServiceSpec) -> AsSent:
     return AsSent(_hash(full), left_out, encoded if len(encoded) + _HASH_BYTES <= AS_SENT_BYTES_MAX else b"")
 
 
-def shown_spec(spec: ServiceSpec, as_sent: AsSent | None, *, insert_defaults: bool = False) -> Json:
+def spec_for_client(spec: ServiceSpec, as_sent: AsSent | None, *, insert_defaults: bool = False) -> Json:
     """Return the spec as the client sent it, if it is unchanged since; otherwise with all its defaults."""
     document = docker_spec(spec)
     if as_sent is not None and as_sent.spec_hash == _hash(document):

@@ -13,7 +13,7 @@ _BAR_WIDTH: Final = 50
 _ARCHITECTURES: Final = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "armhf": "arm", "i386": "386"}
 
 
-def reference_in(name: str, tag: str) -> tuple[ImageReference, bool]:
+def reference_from_query(name: str, tag: str) -> tuple[ImageReference, bool]:
     """Return the image that a query names, and whether it means all tags. `tag` may be a digest.
 
     Raises InvalidReference, with Docker's message.
@@ -27,7 +27,7 @@ def reference_in(name: str, tag: str) -> tuple[ImageReference, bool]:
     return reference, not tag and not reference.digest and ":" not in name.rpartition("/")[2]
 
 
-def platform_in(text: str) -> str:
+def platform_from_query(text: str) -> str:
     """Return linux/ARCHITECTURE[/VARIANT] for a query's `platform`; "" for this machine's. Raises InvalidArgument."""
     parts = text.lower().split("/") if text else ["linux"]
     if parts[0] != "linux" and len(parts) == 1 and parts[0] not in ("windows", "darwin", "freebsd"):

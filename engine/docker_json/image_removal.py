@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from pyswarm.common.docker_api.container_state import UP, ContainerView
-from pyswarm.common.docker_api.image_list import is_called, names_of
+from pyswarm.common.docker_api.image_list import is_image_name, names_of
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -13,7 +13,7 @@ def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, 
     """Raise FailedPrecondition with Docker's message if `name` may not be removed. `users` are its containers."""
     short_id = image.id.removeprefix("sha256:")[:12]
     containers = [ContainerView(user) for user in users]
-    if is_called(image, name):
+    if is_image_name(image, name):
         is_last = len(image.references) <= 1 and ("@" not in name or not names_of(image)[0])
         if containers and is_last and not force:
             raise FailedPrecondition(

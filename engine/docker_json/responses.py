@@ -12,7 +12,7 @@ from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.values.ports import with_host_ports
-from pyswarm.engine.docker_json.docker_form import docker_spec, docker_template, shown_spec, without
+from pyswarm.engine.docker_json.docker_form import docker_spec, docker_template, spec_for_client, without
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
@@ -33,7 +33,7 @@ def service_response(
 ) -> Json:
     """`replicas` is the current count, which differs from the spec's if the service is autoscaled."""
     result = service_json(service, networks)
-    result["Spec"] = shown_spec(service.spec, service.as_sent, insert_defaults=insert_defaults)
+    result["Spec"] = spec_for_client(service.spec, service.as_sent, insert_defaults=insert_defaults)
     if replicas is not None and service.spec.mode.replicated is not None:
         result["Spec"]["Mode"]["Replicated"]["Replicas"] = replicas
     if not is_whole:

@@ -23,7 +23,7 @@ from pyswarm.common.docker_api.prune import (
     select_containers,
 )
 from pyswarm.engine.docker_json.container_rows import RowCache
-from pyswarm.engine.docker_json.image_progress import platform_in, platform_mismatch
+from pyswarm.engine.docker_json.image_progress import platform_from_query, platform_mismatch
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import JSON, Buffered, Response, empty, json_response
 from pyswarm.engine.http.router import Routes
@@ -49,7 +49,7 @@ async def create(request: Request) -> Response:
     body = await request.json(typed=True)
     spec, warnings = parse_create_request(body, name=request.text("name"), version=request.version)
     container = spec.container_spec
-    platform = platform_in(request.text("platform"))
+    platform = platform_from_query(request.text("platform"))
     if platform and (message := platform_mismatch(container.image, await find_image(node, container.image), platform)):
         raise NotFound(message, remedy="")
     if spec.no_entrypoint and not container.args:

@@ -13,7 +13,7 @@ from pyswarm.common.docker_api.prune import (
 )
 from pyswarm.common.node.kept_images import read_kept_images
 from pyswarm.engine.docker_json.image_json import history_json, inspect_json, summary_json
-from pyswarm.engine.docker_json.image_progress import reference_in
+from pyswarm.engine.docker_json.image_progress import reference_from_query
 from pyswarm.engine.docker_json.image_removal import check_removal, removal_json
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
@@ -59,7 +59,7 @@ async def history(request: Request) -> Response:
 
 @routes.on("POST", "/images/{name}/tag")
 async def tag(request: Request) -> Response:
-    target, _ = reference_in(request.text("repo"), request.text("tag"))
+    target, _ = reference_from_query(request.text("repo"), request.text("tag"))
     try:
         await request.node.runtime.TagImage(pb.TagImageRequest(source=request.name, target=str(target)))
     except NotFound as error:
@@ -74,7 +74,7 @@ async def remove(request: Request) -> Response:
     containers = (await node.runtime.ListContainers(pb.ListContainersRequest())).containers
     check_removal(request.name, image, [c for c in containers if c.image_id == image.id], force=force)
     rpc_request = pb.RemoveImageRequest(reference=request.name, force=force)
-    if not force and len(image.references) > 1 and not image_list.is_called(image, request.name):
+    if not force and len(image.references) > 1 and not image_list.is_image_name(image, request.name):
         await _untag_all_but_one(node, image)
     return json_response(removal_json(image, await node.runtime.RemoveImage(rpc_request, timeout=FOREVER_SECONDS)))
 

@@ -14,12 +14,12 @@ from pyswarm.engine.docker_json.image_json import distribution_json
 from pyswarm.engine.docker_json.image_progress import (
     PullLines,
     loaded_lines,
-    platform_in,
+    platform_from_query,
     platform_mismatch,
     pull_error,
     pulled_line,
     push_lines,
-    reference_in,
+    reference_from_query,
 )
 from pyswarm.engine.docker_json.registry_auth import login_of
 from pyswarm.engine.heap import streaming_heap_thresholds
@@ -47,8 +47,8 @@ async def create(request: Request) -> Response:
         return import_image(request)
     if not request.text("fromImage"):
         raise InvalidArgument("no image specified", remedy="Set fromImage to pull one, or fromSrc to import one.")
-    ref, all_tags = reference_in(request.text("fromImage"), request.text("tag"))
-    rpc_request = pb.PullImageRequest(login=_login(request), platform=platform_in(request.text("platform")))
+    ref, all_tags = reference_from_query(request.text("fromImage"), request.text("tag"))
+    rpc_request = pb.PullImageRequest(login=_login(request), platform=platform_from_query(request.text("platform")))
     return progress(_pull_progress(request.node, ref, rpc_request, is_all=all_tags), on_disconnect=OnDisconnect.FINISH)
 
 
@@ -83,7 +83,7 @@ async def _pull_progress(
 
 @routes.on("POST", "/images/{name}/push")
 async def push(request: Request) -> Response:
-    reference, all_tags = reference_in(request.name, request.text("tag"))
+    reference, all_tags = reference_from_query(request.name, request.text("tag"))
     rpc_request = pb.PushImageRequest(reference=str(reference), all_tags=all_tags, login=_login(request))
 
     async def lines() -> _Lines:
@@ -106,7 +106,7 @@ async def push(request: Request) -> Response:
 
 @routes.on("GET", "/distribution/{name}/json")
 async def distribution(request: Request) -> Response:
-    reference, _ = reference_in(request.name, "")
+    reference, _ = reference_from_query(request.name, "")
     with docker_registry_errors(reference.registry):
         image = await _describe_remote_image(request.node, str(reference), _login(request))
     return json_response(distribution_json(image))

@@ -29,7 +29,7 @@ class TrustReport(Struct, frozen=True):
     issuer_digest: str = ""
 
 
-def wanted_report(root_ca: RootCA) -> TrustReport:
+def expected_trust_report(root_ca: RootCA) -> TrustReport:
     return TrustReport(root_digest(root_ca.bundle_pem), root_digest(root_ca.certificate_pem))
 
 
@@ -46,7 +46,7 @@ def is_report_due(snapshot: Snapshot, node_id: str, role: Role) -> bool:
     cluster, node = snapshot.cluster, snapshot.node(node_id)
     if cluster is None or cluster.root_ca.rotation is None or node is None:
         return False
-    return stored_report(node, role) != wanted_report(cluster.root_ca)
+    return stored_report(node, role) != expected_trust_report(cluster.root_ca)
 
 
 def record_report(snapshot: Snapshot, node: Node, role: Role, report: TrustReport) -> Plan:
@@ -60,7 +60,9 @@ def record_report(snapshot: Snapshot, node: Node, role: Role, report: TrustRepor
     if (cluster.root_ca.rotation is None and node.trust is None) or not can_store(snapshot, "Node.trust"):
         return Plan()
     trusted_digests = [root_digest(root) for root in cluster.root_ca.trusted_pems]
-    bundle = report.bundle_digest if report.bundle_digest == wanted_report(cluster.root_ca).bundle_digest else ""
+    bundle = (
+        report.bundle_digest if report.bundle_digest == expected_trust_report(cluster.root_ca).bundle_digest else ""
+    )
     issuer = report.issuer_digest if report.issuer_digest in trusted_digests else ""
     if stored_report(node, role) == TrustReport(bundle, issuer) or not (bundle or node.trust):
         return Plan()

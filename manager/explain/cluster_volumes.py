@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, remedies
 from pyswarm.manager.explain.volume_waits import TASKS_MAX, volume_node_groups
-from pyswarm.manager.hidden_names import shown_volume_error
+from pyswarm.manager.hidden_names import mask_volume_error
 from pyswarm.manager.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.scheduler.cluster_placement import ClusterPlacement, VolumeWait
 from pyswarm.manager.scheduler.cluster_users import cluster_volumes_of, failed_operations, is_created
@@ -111,7 +111,7 @@ def _facts(snapshot: Snapshot, nodes: ClusterNodes, volume: ManagedVolume) -> It
         obstacles = _obstacles(snapshot, nodes, volumes) or ", when other moves and its service's other tasks allow it"
         yield f"{subject} is to be moved ({reason}){obstacles}"
     if failures := failed_operations(snapshot, OperationKind.MOVE).get(volume.id):
-        yield f"the last move of {subject} failed: {shown_volume_error(failures[-1].error)}"
+        yield f"the last move of {subject} failed: {mask_volume_error(failures[-1].error)}"
 
 
 def _obstacles(snapshot: Snapshot, nodes: ClusterNodes, volumes: Sequence[ManagedVolume]) -> str:

@@ -32,7 +32,7 @@ from pyswarm.manager.explain.volume_waits import (
 )
 from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.orchestrator.autoscale import AutoscaleStatus
-from pyswarm.manager.orchestrator.moves.drain import disruption_budget, drained_by, starts_first
+from pyswarm.manager.orchestrator.moves.drain import disruption_budget, drain_deadline, starts_first
 from pyswarm.manager.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.orchestrator.scaling import decide_scaling
 from pyswarm.manager.orchestrator.slots import slot_key, slots_of
@@ -229,7 +229,9 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
     reasons = [(t, reason) for t in assigned if (reason := t.status.err or wait_reason(t))]
     facts += [f"{task_name(snapshot, task)}: {reason}" for task, reason in reasons[:WAITING_MAX]]
     if is_drained(node) and assigned:
-        facts.append(f"drained: tasks may stay until {utc_time(drained_by(node))}, if others cannot run in their place")
+        facts.append(
+            f"drained: tasks may stay until {utc_time(drain_deadline(node))}, if others cannot run in their place"
+        )
     if volumes := cluster_volumes_on(snapshot, node.id):
         moving = "; their tasks may stay for as long as volumes are being moved" if is_drained(node) else ""
         facts.append(f"has the cluster volumes {name_list(volumes)}{moving}")

@@ -31,7 +31,7 @@ from pyswarm.manager.scheduler.filters import (
     RESOURCES,
     condition_type,
     features_lacking,
-    lacking,
+    missing_resources,
     network_refusal,
     privileges_refusal,
 )
@@ -145,7 +145,7 @@ def _refusal_text(reason: str, info: NodeInfo, revision: Revision) -> str:
     if reason == READY[0]:
         return node.status.state.name.lower() if is_lost(node) else _availability(node)
     if reason == RESOURCES[0]:
-        return f"too little {', '.join(lacking(info, reservations_of(template)))}"
+        return f"too little {', '.join(missing_resources(info, reservations_of(template)))}"
     if reason == CONSTRAINTS[0]:
         return ", ".join(_unmet_constraints(node, revision))
     if reason == PLATFORM[0]:

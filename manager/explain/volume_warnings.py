@@ -30,9 +30,9 @@ from pyswarm.manager.scheduler.volume_placement import (
     VolumeNode,
     destination_of,
     follows_other_services,
+    last_tasks_by_slot,
     locations_text,
     name_list,
-    ran_last,
     volumes_of,
 )
 from pyswarm.manager.store.snapshot import Snapshot
@@ -284,7 +284,11 @@ def _destination(locations: VolumeLocations, spec: ServiceSpec) -> Destination:
     deployed = snapshot.service_by_name(spec.name)
     tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
     slot = min((task.slot for task in tasks if task.is_live), default=1)
-    last = None if deployed is None else ran_last(snapshot, deployed.id, volumes_of(spec.task_template)).get(slot)
+    last = (
+        None
+        if deployed is None
+        else last_tasks_by_slot(snapshot, deployed.id, volumes_of(spec.task_template)).get(slot)
+    )
     revision = Revision("", task_template=spec.task_template, service_name=spec.name)
     return destination_of(locations, Service("", spec=spec), revision, slot, last)
 

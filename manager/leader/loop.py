@@ -21,7 +21,7 @@ from pyswarm.manager.leader.networks import clean_up_networks
 from pyswarm.manager.leader.offload import Offload, run_inline
 from pyswarm.manager.leader.roles import RoleChanges
 from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
-from pyswarm.manager.leader.volume_owners import keep_volume_owners
+from pyswarm.manager.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.orchestrator.moves.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
@@ -314,7 +314,7 @@ async def lead(
         group.create_task(loop.run(), name="leader-loop")
         group.create_task(roles.run(), name="role-changes")
         group.create_task(clean_up_networks(store, writer), name="network-cleanup")
-        group.create_task(keep_volume_owners(store, writer, offload), name="volume-owners")
+        group.create_task(maintain_volume_owners(store, writer, offload), name="volume-owners")
         for run in extra_loops:
             group.create_task(_until_cancelled(run), name="leader-part")
         if may_place is not None:

@@ -3,8 +3,8 @@
 This runs beside the leader's other loops, so a manager that cannot be removed yet delays no decision on services. Nor
 does it delay other role changes: each is tried once before any is retried.
 
-The order matters (swarm mistake 50). Promotion: first the stored role, then the certificate (the node renews it when
-notified), then the node joins the Raft group by itself. Demotion: first out of the group, then the role, then the
+The order matters (swarm-pitfalls.md, 50). Promotion: first the stored role, then the certificate (the node renews it
+when notified), then the node joins the Raft group by itself. Demotion: first out of the group, then the role, then the
 certificate. A leader that is to be demoted transfers leadership and leaves the rest to its successor.
 """
 
@@ -34,7 +34,7 @@ RETRY_SECONDS = 0.5
 def check_demotion(snapshot: Snapshot, node_id: str, reachable: Collection[str]) -> None:
     """Raise FailedPrecondition when the managers that stay could not form a quorum of reachable members.
 
-    `reachable` are raft ids. Only the members left after the removal count (swarm mistake 11).
+    `reachable` are raft ids. Only the members left after the removal count (swarm-pitfalls.md, 11).
     """
     managers = [n for n in snapshot.managers() if n.spec.role is Role.MANAGER]
     others = [n for n in managers if n.id != node_id]

@@ -19,7 +19,7 @@ log = get_logger(__name__)
 RETRY_SECONDS = 0.5
 
 
-async def keep_volume_owners(store: Store, writer: Writer, offload: Offload) -> None:
+async def maintain_volume_owners(store: Store, writer: Writer, offload: Offload) -> None:
     """Run until cancelled."""
     while True:
         try:

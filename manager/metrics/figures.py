@@ -33,7 +33,7 @@ TASK_STATES: Final = (*(state.name.lower() for state in TaskState if state is no
 _TASK_KEY: Final = attrgetter("service_id", "status.state", "desired_state")
 
 
-def fill_figures(
+def fill_cluster_metrics(
     metrics: pb.ClusterMetrics,
     snapshot: Snapshot,
     *,

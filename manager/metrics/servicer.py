@@ -15,7 +15,7 @@ from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.raft_status import REPORT_TIMEOUT_SECONDS
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.metrics.counters import ManagerCounters
-from pyswarm.manager.metrics.figures import fill_figures
+from pyswarm.manager.metrics.figures import fill_cluster_metrics
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.time_slices import run_sliced
@@ -72,7 +72,7 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
                 root_ca_expires_at=expiry_of(cluster.root_ca.certificate_pem.encode()),
                 certificate_lifetime_seconds=cluster.spec.node_cert_expiry_seconds,
             )
-            steps = fill_figures(
+            steps = fill_cluster_metrics(
                 metrics,
                 snapshot,
                 rights=caller_rights(),

@@ -51,7 +51,7 @@ def new_networks(snapshot: Snapshot, requested: Sequence[NetworkSpec], *, new_id
     if not requested:
         return []
     check_networks_supported(snapshot)
-    specs = [configured(snapshot, request) for request in requested]
+    specs = [with_config_network(snapshot, request) for request in requested]
     removed: dict[str, list[Network]] = {}
     for network in snapshot.found_by(Network, "going", YES):
         removed.setdefault(network.spec.name, []).append(network)
@@ -66,7 +66,7 @@ def new_networks(snapshot: Snapshot, requested: Sequence[NetworkSpec], *, new_id
     return [_step(spec, old, subnets, new_id) for spec, old in zip(specs, restored, strict=True)]
 
 
-def configured(snapshot: Snapshot, spec: NetworkSpec) -> NetworkSpec:
+def with_config_network(snapshot: Snapshot, spec: NetworkSpec) -> NetworkSpec:
     """Return the spec with the settings of its configuration network. Raises NotFound, InvalidArgument."""
     if not spec.config_from:
         return spec

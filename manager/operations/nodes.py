@@ -1,6 +1,6 @@
 """Plan the removal of nodes, and changes of the managers' addresses (pure).
 
-The node, its tasks and its certificate are handled in one plan (swarm mistake 49).
+The node, its tasks and its certificate are handled in one plan (swarm-pitfalls.md, 49).
 """
 
 from collections.abc import Mapping

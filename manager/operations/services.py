@@ -174,7 +174,7 @@ def depends_on_others(spec: ServiceSpec) -> bool:
     return bool(endpoint.ports or endpoint.routes or template.networks or payload_ids_of(template))
 
 
-def hold_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
+def pause_or_resume_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
     """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
 
     Raises FailedPrecondition when there is nothing to pause or resume, and OutOfSequence like `update_service`.

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.allocator.network_usage import present_networks
 from pyswarm.manager.operations.network_removal import current_use, listed, removed_network
-from pyswarm.manager.operations.networks import NetworkStep, configured, differing_fields, new_networks
+from pyswarm.manager.operations.networks import NetworkStep, differing_fields, new_networks, with_config_network
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.routes.writes import as_requested
 from pyswarm.manager.store.kinds import name_key
@@ -67,7 +67,7 @@ def drop_networks(snapshot: Snapshot, networks: Iterable[Network]) -> list[Netwo
 
 
 def _unchanged(snapshot: Snapshot, network: Network, request: NetworkSpec) -> NetworkStep:
-    current, desired = (_without_stack(spec) for spec in (network.spec, configured(snapshot, request)))
+    current, desired = (_without_stack(spec) for spec in (network.spec, with_config_network(snapshot, request)))
     if not (fields := differing_fields(current, desired)):
         return NetworkStep(network, "unchanged")
     warning = (

@@ -3,7 +3,7 @@
 A task with desired state REMOVE is deleted once it has stopped, or if it never reached a node, or if its node is
 permanently gone. A dead task is deleted when its slot has more of them than the history limit. A revision is deleted
 when it is not current and no task refers to it. Deleting earlier would leak containers and free ports that are still in
-use (swarm mistake 21).
+use (swarm-pitfalls.md, 21).
 """
 
 from collections.abc import Iterable
@@ -97,7 +97,7 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
     limit = (snapshot.cluster.spec if snapshot.cluster is not None else ClusterSpec()).task_history_retention_limit
     if limit < 0:
         return []
-    # Restart attempts are counted from the history, so it must reach that far back (swarm mistake 24).
+    # Restart attempts are counted from the history, so it must reach that far back (swarm-pitfalls.md, 24).
     attempts = service.spec.task_template.restart_policy.max_attempts
     keep = max(limit, attempts + 1 if attempts > 0 else 0)
     dead: dict[object, list[Task]] = {}

@@ -1,7 +1,7 @@
 """Restart policy: decide whether and when a dead task's slot gets a new task (pure).
 
 All inputs are in the store: how the task ended, how many preceded it in its slot, and when. So a new leader decides as
-the old one would have, and a delay that has begun continues (swarm mistakes 23, 24).
+the old one would have, and a delay that has begun continues (swarm-pitfalls.md, 23, 24).
 """
 
 from itertools import takewhile
@@ -15,7 +15,7 @@ from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
 
-LEAST_BACKOFF_SECONDS = 1.0
+CRASH_BACKOFF_SECONDS_MIN = 1.0
 """The smallest base of the crash loop backoff, for policies without a delay."""
 
 NODE_FAULT_BACKOFF_SECONDS_MAX = 30.0
@@ -65,7 +65,9 @@ def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:
     missing = dead.attempt - previous_attempt - sum(previous_attempt < t.attempt <= dead.attempt for t in slot.tasks)
     faults += min(missing, 3)
     delay = (
-        0.0 if faults < 2 else min(LEAST_BACKOFF_SECONDS * 2.0 ** min(faults - 2, 40), NODE_FAULT_BACKOFF_SECONDS_MAX)
+        0.0
+        if faults < 2
+        else min(CRASH_BACKOFF_SECONDS_MIN * 2.0 ** min(faults - 2, 40), NODE_FAULT_BACKOFF_SECONDS_MAX)
     )
     return past_timestamp(dead.status.timestamp, now=now) + delay
 
@@ -74,7 +76,7 @@ def delay_of(policy: RestartPolicy, crashes: int) -> float:
     """Return the crash loop backoff, which doubles with each consecutive quick exit, up to a limit."""
     if crashes < 2:
         return policy.delay_seconds
-    doubled = max(policy.delay_seconds, LEAST_BACKOFF_SECONDS) * 2.0 ** min(crashes - 1, 40)
+    doubled = max(policy.delay_seconds, CRASH_BACKOFF_SECONDS_MIN) * 2.0 ** min(crashes - 1, 40)
     return max(policy.delay_seconds, min(doubled, policy.max_delay_seconds))
 
 

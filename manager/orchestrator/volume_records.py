@@ -15,8 +15,8 @@ from pyswarm.manager.scheduler.host_data import HostDataLocations
 from pyswarm.manager.scheduler.volume_locations import volume_location_id
 from pyswarm.manager.scheduler.volume_placement import (
     keeps_data,
+    last_tasks_by_slot,
     own_volume_nodes,
-    ran_last,
     volumes_of,
     written_directories,
 )
@@ -59,7 +59,7 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
         return ()  # older managers remain, and could not read it
     volumes = volumes_of(template)
     changes: list[Change] = []
-    last_tasks = ran_last(snapshot, service.id, volumes)
+    last_tasks = last_tasks_by_slot(snapshot, service.id, volumes)
     for slot, node_id in _slot_nodes(snapshot, service, volumes, last_tasks):
         existing = snapshot.find(VolumeHome, volume_location_id(service.spec.name, slot))
         node = snapshot.node(node_id)

@@ -9,7 +9,7 @@ import heapq
 from collections.abc import Sequence
 
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
-from pyswarm.manager.scheduler.filters import has_capacity, lacking, passes_fixed_filters
+from pyswarm.manager.scheduler.filters import has_capacity, missing_resources, passes_fixed_filters
 from pyswarm.manager.scheduler.least_loaded import Placed
 from pyswarm.manager.scheduler.node_info import NodeInfo
 from pyswarm.manager.scheduler.node_table import NodeTable, Packed
@@ -70,7 +70,7 @@ def _fullest(
             info = table.infos[entry[2]]
             if info.node.id not in failing and has_capacity(info, revision, affinity_filter):
                 return info
-            if reserved == NO_RESOURCES or not lacking(info, reserved):
+            if reserved == NO_RESOURCES or not missing_resources(info, reserved):
                 skipped.append(entry)
         heapq.heappop(heap)
     # Only nodes where this version fails are left, if any.

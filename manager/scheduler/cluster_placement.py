@@ -23,7 +23,7 @@ from pyswarm.manager.scheduler.volume_placement import (
     VolumeNode,
     destination_of,
     keeps_data,
-    ran_last,
+    last_tasks_by_slot,
     unready_state,
     volumes_of,
     waits_for_writer,
@@ -72,7 +72,7 @@ def local_data_nodes(locations: VolumeLocations, revision: Revision, slot: int) 
     snapshot, template = locations.snapshot, revision.task_template
     if not keeps_data(template):
         return ()
-    last = ran_last(snapshot, revision.service_id, volumes_of(template)).get(slot)
+    last = last_tasks_by_slot(snapshot, revision.service_id, volumes_of(template)).get(slot)
     destination = destination_of(locations, snapshot.service(revision.service_id), revision, slot, last)
     if destination.split:
         return tuple(node._replace(node_id="") for node in destination.volume_nodes)  # no single node has them all

@@ -47,10 +47,10 @@ def _ready(info: NodeInfo, revision: Revision) -> bool:
 
 def _resources(info: NodeInfo, revision: Revision) -> bool:
     requested = reservations_of(revision.task_template)
-    return requested == NO_RESOURCES or not lacking(info, requested)
+    return requested == NO_RESOURCES or not missing_resources(info, requested)
 
 
-def lacking(info: NodeInfo, requested: Resources) -> tuple[str, ...]:
+def missing_resources(info: NodeInfo, requested: Resources) -> tuple[str, ...]:
     """Return the names of the requested resources that a node does not have enough of."""
     free = info.free
     has_pids = bool(info.node.description.resources.pids)
@@ -221,7 +221,7 @@ def has_capacity(info: NodeInfo, revision: Revision, affinity_filter: AffinityFi
     template = revision.task_template
     requested = reservations_of(template)
     return (
-        (requested == NO_RESOURCES or not lacking(info, requested))
+        (requested == NO_RESOURCES or not missing_resources(info, requested))
         and (not revision.ports or _host_port(info, revision))
         and (not template.placement.max_replicas or _max_replicas(info, revision))
         and (affinity_filter is None or affinity_filter.admits(info))

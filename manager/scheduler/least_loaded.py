@@ -89,7 +89,7 @@ def place_least_loaded(
         distinct_ids = set(candidates)
     else:
         distinct_ids = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
-    ranks = known_nodes(distinct_ids, revision, table, now) if distinct_ids else []
+    ranks = rank_distinct_nodes(distinct_ids, revision, table, now) if distinct_ids else []
     skipped: list[int] = []
     placed: list[Placed] = []
     for number, task in enumerate(tasks):
@@ -119,7 +119,7 @@ def place_least_loaded(
     return placed
 
 
-def known_nodes(distinct_ids: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
+def rank_distinct_nodes(distinct_ids: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
     """Return a heap, by rank, of the nodes that differ from all others for this service."""
     infos = (info for id in distinct_ids if (info := table.infos.get(id)) is not None)
     ranks = [i.rank(revision.service_id, revision.id, now) for i in infos if passes_fixed_filters(i, revision)]

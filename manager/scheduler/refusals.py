@@ -8,7 +8,15 @@ from collections import Counter
 from typing import Final
 
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
-from pyswarm.manager.scheduler.filters import CONSTRAINTS, READY, RESOURCES, explain, is_ready, lacking, refusal
+from pyswarm.manager.scheduler.filters import (
+    CONSTRAINTS,
+    READY,
+    RESOURCES,
+    explain,
+    is_ready,
+    missing_resources,
+    refusal,
+)
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.reasons import StateReason, Why
@@ -29,14 +37,14 @@ class _NodesLackingResources:
         self.ids = {
             id
             for id, info in table.infos.items()
-            if requested != NO_RESOURCES and is_ready(info) and lacking(info, requested)
+            if requested != NO_RESOURCES and is_ready(info) and missing_resources(info, requested)
         }
 
     def refresh(self) -> None:
         if self._requested == NO_RESOURCES:
             return
         for id in self._table.filled[self._bookings_seen :]:
-            if id not in self.ids and lacking(self._table.infos[id], self._requested):
+            if id not in self.ids and missing_resources(self._table.infos[id], self._requested):
                 self.ids.add(id)
         self._bookings_seen = len(self._table.filled)
 

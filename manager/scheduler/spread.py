@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.anti_affinity import label_value
 from pyswarm.manager.scheduler.filters import passes_fixed_filters
-from pyswarm.manager.scheduler.least_loaded import Placed, best_node, known_nodes
+from pyswarm.manager.scheduler.least_loaded import Placed, best_node, rank_distinct_nodes
 from pyswarm.manager.scheduler.node_info import NodeInfo, Rank
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.ranking import Path, Ranking
@@ -44,7 +44,7 @@ class SpreadPlacer:
             self._add_load(self._branch_of(table.infos[id]), table.infos[id].has_failed_start(revision.id, now))
         self._distinct = table.distinct_nodes(revision, now)
         self._ranks: defaultdict[Path, list[Rank]] = defaultdict(list)
-        for rank in known_nodes(self._distinct, revision, table, now):
+        for rank in rank_distinct_nodes(self._distinct, revision, table, now):
             heapq.heappush(self._ranks[self._branches.branch_of[rank[3]]], rank)
         self._skipped: defaultdict[Path, list[int]] = defaultdict(list)
         self._ranking = Ranking(self._branches.pools, self._load_of)

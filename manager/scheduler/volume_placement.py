@@ -129,7 +129,7 @@ def scheduling_order(snapshot: Snapshot, revision: Revision, task: Task) -> int:
     return -1 if is_owner else 0
 
 
-def ran_last(snapshot: Snapshot, service_id: str, volumes: frozenset[str]) -> Mapping[int, Task]:
+def last_tasks_by_slot(snapshot: Snapshot, service_id: str, volumes: frozenset[str]) -> Mapping[int, Task]:
     """Return each slot's newest task that ran with one of the volumes. A task that never ran has left no data."""
     has_volumes: dict[str, bool] = {}
     by_slot: dict[int, Task] = {}
@@ -160,7 +160,7 @@ def place_by_mounts(
     template, service = revision.task_template, snapshot.service(revision.service_id)
     locations = table.writers.locations(snapshot)
     has_data = keeps_data(template) and not tasks[0].node_id
-    last_tasks = ran_last(snapshot, revision.service_id, volumes_of(template)) if has_data else {}
+    last_tasks = last_tasks_by_slot(snapshot, revision.service_id, volumes_of(template)) if has_data else {}
     is_exclusive = affinity_filter is not None and affinity_filter.exclusive is not None
     is_single = service is not None and follows_other_services(service.spec)
     shared_claims = () if is_single else claims_of(mounts_of(template), slot_values(revision.service_name))
@@ -210,7 +210,7 @@ def awaited_volume_nodes_of(snapshot: Snapshot, task: Task, locations: VolumeLoc
     revision, service = snapshot.revision_of(task), snapshot.service(task.service_id)
     if revision is None or task.node_id or not is_pinned_to_data(snapshot, service):
         return ()
-    last = ran_last(snapshot, task.service_id, volumes_of(revision.task_template)).get(task.slot)
+    last = last_tasks_by_slot(snapshot, task.service_id, volumes_of(revision.task_template)).get(task.slot)
     destination = destination_of(locations, service, revision, task.slot, last)
     return destination.volume_nodes if destination.is_required else ()
 
@@ -218,7 +218,7 @@ def awaited_volume_nodes_of(snapshot: Snapshot, task: Task, locations: VolumeLoc
 def destination_of(
     locations: VolumeLocations, service: Service | None, revision: Revision, slot: int, last: Task | None
 ) -> Destination:
-    """Return where a slot's next task finds its data; `last` is the slot's task from `ran_last`."""
+    """Return where a slot's next task finds its data; `last` is the slot's task from `last_tasks_by_slot`."""
     snapshot, template = locations.snapshot, revision.task_template
     is_follower = service is not None and follows_other_services(service.spec)
     volumes = local_volumes(template, revision.service_name, slot)
@@ -266,7 +266,8 @@ def destination_of(
 def own_volume_nodes(
     snapshot: Snapshot, template: TaskSpec, service_name: str, slot: int, last: Task | None
 ) -> dict[str, VolumeNode]:
-    """Return the location of each volume that a slot has run with and still mounts; `last` is its task from `ran_last`.
+    """Return the location of each volume that a slot has run with and still mounts; `last` is its task from
+    `last_tasks_by_slot`.
 
     They are all on one node, unless one of them was restored on another.
     """

@@ -33,7 +33,7 @@ def is_former_data(copy: VolumeCopy) -> bool:
     return copy_origin(copy).code in _REPLACED_BY.values()
 
 
-def is_of_move(copy: VolumeCopy) -> bool:
+def was_left_by_move(copy: VolumeCopy) -> bool:
     return copy_origin(copy).code == ReasonCode.MOVED
 
 

@@ -21,7 +21,7 @@ from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.state import cluster_of, has_failed_primary, with_cluster
-from pyswarm.manager.volumes.copies import is_former_data, is_of_move, name_of_node
+from pyswarm.manager.volumes.copies import is_former_data, name_of_node, was_left_by_move
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import (
@@ -212,7 +212,7 @@ def _copy_sources(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSou
         node = snapshot.node(copy.node_id)
         is_with_volume = copy.node_id == volume.node_id
         # A healthy cluster volume is restored only to give its data up.
-        was_given_up = volume.cluster is not None and not (copy.is_diverged or is_of_move(copy))
+        was_given_up = volume.cluster is not None and not (copy.is_diverged or was_left_by_move(copy))
         if node is None or is_with_volume or was_given_up or copy.state is CopyState.DISCARDING:
             continue
         subject = f"the copy on node {node_name(node)}, with the writes from before it was {copy.reason}"

@@ -81,7 +81,7 @@ def fail(
             record = replace(record, verified_at=now, verify_error=message)
         elif record.cluster is not None:
             record = after_failure(snapshot, operation, volume, record, now=now)
-        elif operation.phase is OperationPhase.ACTIVATING and not is_beside(snapshot, operation):
+        elif operation.phase is OperationPhase.ACTIVATING and not is_restore_as_new(snapshot, operation):
             record = _undo_commit(snapshot, operation, volume, record, now=now)
         elif operation.kind is OperationKind.RESTORE or operation.phase is OperationPhase.COPYING:
             node_id = operation.destination_node_id
@@ -99,7 +99,7 @@ def records_of(snapshot: Snapshot, operation: VolumeOperation) -> Iterator[tuple
             yield volume, record
 
 
-def is_beside(snapshot: Snapshot, operation: VolumeOperation) -> bool:
+def is_restore_as_new(snapshot: Snapshot, operation: VolumeOperation) -> bool:
     """Return whether this is `restore --as NEW` of a `local` volume, whose record is the original's."""
     return any(volume.name != record.name for volume, record in records_of(snapshot, operation))
 

@@ -17,7 +17,7 @@ from pyswarm.manager.scheduler.volume_locations import has_run
 from pyswarm.manager.scheduler.volume_relocation import data_node, placed_at, relocation_of
 from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.volumes.records import find_record, operation_on, record_for, with_present_node, write_of
+from pyswarm.manager.volumes.records import find_record, operation_on, record_for, with_current_node, write_of
 from pyswarm.manager.volumes.sets import nodes_with_volume
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.states import TaskState
@@ -67,7 +67,7 @@ def _labelled_uses(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, 
 def policy_changes(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], *, now: float) -> Iterator[Change]:
     """Yield the changes that make the records follow the labels."""
     for stored in snapshot.all(ManagedVolume):
-        volume = with_present_node(snapshot, stored)
+        volume = with_current_node(snapshot, stored)
         # A volume that is being converted still has its labels' policy, until provisioning.py derives the new one.
         is_local = volume.cluster is None
         follows_labels = is_local and (volume.policy.is_from_labels or not volume.policy.target)

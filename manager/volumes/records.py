@@ -38,7 +38,7 @@ _FIRST_PHASES: Final = {
 
 
 def find_record(snapshot: Snapshot, name: str, node_id: str) -> ManagedVolume | None:
-    records = (with_present_node(snapshot, vol) for vol in snapshot.found_by(ManagedVolume, "volume", name))
+    records = (with_current_node(snapshot, vol) for vol in snapshot.found_by(ManagedVolume, "volume", name))
     return next((record for record in records if record.node_id == node_id), None)
 
 
@@ -62,7 +62,7 @@ def _ids_for(name: str, node_id: str) -> Iterator[str]:
         yield encode_base36(int.from_bytes(digest[:16]), ID_LENGTH)
 
 
-def with_present_node(snapshot: Snapshot, volume: ManagedVolume) -> ManagedVolume:
+def with_current_node(snapshot: Snapshot, volume: ManagedVolume) -> ManagedVolume:
     """Follow a node that was renamed, or that has joined again and is labelled as having its former volumes."""
     node = data_node(snapshot, volume.node_id)
     return volume if node is None else replace(volume, node_id=node.id, node_name=node_name(node))

@@ -21,7 +21,7 @@ from pyswarm.manager.volumes.phases import (
     commit,
     enter,
     fail,
-    is_beside,
+    is_restore_as_new,
     records_of,
 )
 from pyswarm.manager.volumes.records import backup_mismatch, part_of
@@ -141,7 +141,7 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
         return enter(operation, OperationPhase.SUCCEEDED, records, now=now)
     if len(records) > 1 and (mismatch := backup_mismatch(records, [vol.backup_id for vol in volumes])):
         return fail(snapshot, operation, *mismatch, now=now, changed=records)
-    phase = OperationPhase.ACTIVATING if is_beside(snapshot, operation) else OperationPhase.STOPPING
+    phase = OperationPhase.ACTIVATING if is_restore_as_new(snapshot, operation) else OperationPhase.STOPPING
     return enter(operation, phase, records, now=now)
 
 
@@ -189,7 +189,7 @@ def _within_limit(backups: Sequence[Backup]) -> tuple[Backup, ...]:
 
 def _after_activation(snapshot: Snapshot, operation: VolumeOperation, results: _VolumeResults, now: float) -> Plan:
     node_id = operation.destination_node_id
-    if is_beside(snapshot, operation):
+    if is_restore_as_new(snapshot, operation):
         # The record tells the scheduler where the new volume is.
         created = [
             Create(relocated(snapshot, ManagedVolume(id=volume.new_copy_id, name=volume.name), node_id, now=now))

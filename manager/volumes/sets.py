@@ -20,7 +20,7 @@ from pyswarm.manager.scheduler.filters import is_ready, refusal
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.volume_holds import name_on_node, volumes_on_node
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations, has_run, local_volumes
-from pyswarm.manager.scheduler.volume_placement import ran_last, volumes_of
+from pyswarm.manager.scheduler.volume_placement import last_tasks_by_slot, volumes_of
 from pyswarm.manager.scheduler.volume_relocation import data_node, placed_at, relocation_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
@@ -260,7 +260,7 @@ def _uses_of(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, int, list[
             if service.spec.mode.is_per_node:
                 last_ids.update([task.id for task in tasks if task.service_id == service.id and has_run(task)][-1:])
             else:
-                last_ids.update(task.id for task in ran_last(snapshot, service.id, volumes).values())
+                last_ids.update(task.id for task in last_tasks_by_slot(snapshot, service.id, volumes).values())
     for task in tasks:
         is_active = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
         if (is_active or task.id in last_ids) and (revision := snapshot.revision_of(task)) is not None:

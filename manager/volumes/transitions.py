@@ -16,7 +16,7 @@ from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.state import is_cluster_operation, may_fail_over
 from pyswarm.manager.volumes.copies import name_of_node, write_after_cleanup
 from pyswarm.manager.volumes.jobs import can_run_jobs, target_problem
-from pyswarm.manager.volumes.phases import commit, enter, fail, is_beside, records_of
+from pyswarm.manager.volumes.phases import commit, enter, fail, is_restore_as_new, records_of
 from pyswarm.manager.volumes.sets import tasks_using
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import (
@@ -128,11 +128,11 @@ def tidy_volume(snapshot: Snapshot, volume_id: str, *, now: float) -> Plan:
     if volume is None:
         return Plan()
     copies = tuple(
-        replace(copy, retry=resumed(copy.retry, now))
+        replace(copy, retry=clear_elapsed_delay(copy.retry, now))
         for copy in volume.copies
         if copy.state is not CopyState.DISCARDING or snapshot.node(copy.node_id) is not None
     )
-    tidied = replace(volume, copies=copies, unseal_retry=resumed(volume.unseal_retry, now))
+    tidied = replace(volume, copies=copies, unseal_retry=clear_elapsed_delay(volume.unseal_retry, now))
     if tidied != volume:
         return Plan((write_after_cleanup(snapshot, tidied),), why=f"cleanup of volume {volume.name}")
     retries = [volume.unseal_retry, *[copy.retry for copy in copies]]
@@ -245,12 +245,14 @@ def _finish_stopping(snapshot: Snapshot, operation: VolumeOperation, leading_sin
 
 def _await_activation(snapshot: Snapshot, operation: VolumeOperation, now: float) -> Plan:
     node_id = operation.destination_node_id
-    is_fatal = operation.retry.error and (is_beside(snapshot, operation) or operation.volumes[0].source_volume_id)
+    is_fatal = operation.retry.error and (
+        is_restore_as_new(snapshot, operation) or operation.volumes[0].source_volume_id
+    )
     if is_fatal:
         return fail(snapshot, operation, operation.error, operation.remedy, now=now)
     if not can_run_jobs(snapshot, node_id):
         return fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
-    if (retry := resumed(operation.retry, now)) != operation.retry:
+    if (retry := clear_elapsed_delay(operation.retry, now)) != operation.retry:
         return Plan((Update(replace(operation, retry=retry)),), why="retrying the activation of a volume")
     return Plan(recheck_at=retry.not_before or None)
 
@@ -263,7 +265,7 @@ def _finish_revert(snapshot: Snapshot, operation: VolumeOperation, now: float) -
     return enter(operation, OperationPhase.FAILED, now=now)
 
 
-def resumed(retry: JobRetry, now: float) -> JobRetry:
+def clear_elapsed_delay(retry: JobRetry, now: float) -> JobRetry:
     """Clear the delay when it is over, or when it is so long that the clock must have been set back."""
     if retry.not_before and not now < retry.not_before <= now + RETRY_SECONDS_MAX:
         return replace(retry, not_before=0.0)

@@ -2,7 +2,12 @@
 
 from collections.abc import Iterator
 
-from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data, own_volume_nodes, ran_last, volumes_of
+from pyswarm.manager.scheduler.volume_placement import (
+    is_pinned_to_data,
+    last_tasks_by_slot,
+    own_volume_nodes,
+    volumes_of,
+)
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.state import find_cluster_volume
 from pyswarm.manager.volumes.data_sources import is_unusable
@@ -21,7 +26,7 @@ def unrecorded_volumes(snapshot: Snapshot) -> list[ManagedVolume]:
 def _volumes_of(snapshot: Snapshot, service: Service) -> Iterator[ManagedVolume]:
     """Yield a record for each volume of a service. Slots that were scaled away are skipped, except slot 1."""
     name, template = service.spec.name, service.spec.task_template
-    last_tasks = ran_last(snapshot, service.id, volumes_of(template))
+    last_tasks = last_tasks_by_slot(snapshot, service.id, volumes_of(template))
     for slot in sorted({1, *(task.slot for task in snapshot.tasks_of_service(service.id) if task.is_live)}):
         for volume, location in own_volume_nodes(snapshot, template, name, slot, last_tasks.get(slot)).items():
             if "{{" not in volume and find_cluster_volume(snapshot, volume) is None:

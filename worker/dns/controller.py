@@ -154,7 +154,7 @@ class DnsController:
 
     def _follow(self, views: Views, changes: Changes) -> None:
         self._views, self._idle_checks_left = views, 0 if views.networks else 2
-        self._write(entries.of_changes(changes))
+        self._write(entries.records_of_changes(changes))
 
     def _count_idle_check(self) -> bool:
         is_last, self._idle_checks_left = self._idle_checks_left == 1, max(0, self._idle_checks_left - 1)
@@ -211,7 +211,7 @@ class DnsController:
 
     def _all_records(self) -> Iterator[Record]:
         assert self._views is not None, "nothing is written before `converge`"
-        yield from entries.of_views(self._views)
+        yield from entries.records_of_views(self._views)
         yield from self._admitted.values()
 
 

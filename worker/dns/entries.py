@@ -11,7 +11,7 @@ from pyswarm.worker.dns import records
 from pyswarm.worker.network.views import Changes, Views
 
 
-def of_views(views: Views) -> Iterator[records.Record]:
+def records_of_views(views: Views) -> Iterator[records.Record]:
     for id, view in views.networks.items():
         if id == PROXY_NETWORK_ID:
             continue
@@ -20,7 +20,7 @@ def of_views(views: Views) -> Iterator[records.Record]:
         yield from (_endpoint(id, endpoint) for endpoint in view.endpoints.values())
 
 
-def of_changes(changes: Changes) -> Iterator[records.Record]:
+def records_of_changes(changes: Changes) -> Iterator[records.Record]:
     for change in changes.networks:
         id, (before, settings) = change.id, change.settings
         if id == PROXY_NETWORK_ID:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from pyswarm.agent_runtime.builder.plan.steps import Options
 from pyswarm.common.dockerfile.budget import Budget
 from pyswarm.common.dockerfile.image_config import ImageConfigBuilder
-from pyswarm.common.dockerfile.instructions import FRONTEND_REMEDY, Dockerfile, is_our_frontend
+from pyswarm.common.dockerfile.instructions import FRONTEND_REMEDY, Dockerfile, is_supported_frontend
 from pyswarm.common.dockerfile.lines import Instruction
 from pyswarm.common.dockerfile.words import expand
 from pyswarm.common.values.units import whole_number
@@ -18,7 +18,7 @@ _YEAR_10000 = 253402300800
 def global_arguments(dockerfile: Dockerfile, options: Options, budget: Budget) -> dict[str, str]:
     """Return the variables that FROM lines can use. Raises InvalidArgument."""
     frontend = options.arguments.get("BUILDKIT_SYNTAX")
-    if frontend and not is_our_frontend(frontend):
+    if frontend and not is_supported_frontend(frontend):
         raise InvalidArgument(f"BUILDKIT_SYNTAX: the frontend {frontend} is not supported", remedy=FRONTEND_REMEDY)
     variables = {"TARGETSTAGE": options.target or dockerfile.stages[-1].name or "default"}
     for side, platform in (("BUILD", options.native), ("TARGET", options.platform)):

@@ -33,7 +33,7 @@ from pyswarm.common.values.image_reference import ImageReference
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-LAYERS_AT_ONCE = 3
+MAX_CONCURRENT_DOWNLOADS = 3
 CONFIG_BYTES_MAX = 4 * 1024 * 1024
 
 Progress = Callable[[pb.PullProgress], None]
@@ -143,7 +143,7 @@ class Puller:
     ) -> None:
         descriptors, stack = read_manifest(documents.manifest, str(ref)).layers, documents.diff_ids
         chains = chain_ids(stack)
-        slots = asyncio.Semaphore(LAYERS_AT_ONCE)
+        slots = asyncio.Semaphore(MAX_CONCURRENT_DOWNLOADS)
         committed = [asyncio.Event() for _ in chains]
         totals = PullTotals([descriptor.size for descriptor in descriptors])
 

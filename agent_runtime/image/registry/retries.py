@@ -12,7 +12,7 @@ RETRY = Backoff(first_seconds=0.2, cap_seconds=2.0)
 ATTEMPTS = 5
 GIVE_UP_SECONDS = 10.0
 """How long a request is retried after its first failure, as long as no data arrives."""
-AMPLE_BYTES = 8 * 1024 * 1024
+RETRY_RESET_BYTES = 8 * 1024 * 1024
 """Receiving this much of a blob resets the count of failures."""
 BUSY_SECONDS_MAX = 300.0
 """Total time that a request waits for a registry that sends Retry-After."""
@@ -63,7 +63,7 @@ class Retries:
         """Reset the deadline, but the attempts only after enough data: a registry could send one byte per attempt."""
         self._deadline = None
         self._received_bytes += count
-        if self._received_bytes >= AMPLE_BYTES:
+        if self._received_bytes >= RETRY_RESET_BYTES:
             self._attempt = self._received_bytes = 0
 
     def may_wait(self, seconds: float) -> bool:

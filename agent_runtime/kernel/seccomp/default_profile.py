@@ -44,7 +44,7 @@ removexattrat setxattrat statmount uretprobe
 """)
 """Allowed for every container, with any arguments."""
 
-OF_32_BITS = _words("""
+ONLY_32_BIT = _words("""
 _llseek _newselect chown32 clock_adjtime64 clock_getres_time64 clock_gettime64 clock_nanosleep_time64 fadvise64_64
 fchown32 fcntl64 fstat64 fstatat64 fstatfs64 ftruncate64 futex_time64 getegid32 geteuid32 getgid32 getgroups32
 getresgid32 getresuid32 getuid32 io_pgetevents_time64 ipc lchown32 lstat64 mmap2 mq_timedreceive_time64
@@ -124,7 +124,7 @@ _ALL_BITS = 0xFFFFFFFF
 
 def profile(capabilities: frozenset[str], machine: str) -> Profile:
     """Return the filter for a container with these capabilities on this architecture (`x86_64`, `aarch64`)."""
-    allow = {*ALWAYS, *OF_32_BITS, *NATIVE.get(machine, [])}
+    allow = {*ALWAYS, *ONLY_32_BIT, *NATIVE.get(machine, [])}
     for capability in sorted(capabilities):
         allow.update(WITH_CAPABILITY.get(capability, []))
     rules = [Rule("personality", 0, _ALL_BITS, value) for value in PERSONALITIES]

@@ -94,7 +94,9 @@ def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
     for name in [*names] if names else (None,):
         try:
             is_local = name == DEFAULT_CONTEXT or (name is None and settings.context is None)
-            objects.append({"Name": DEFAULT_CONTEXT} if is_local else _details(named_or_in_use(settings, name)))
+            objects.append(
+                {"Name": DEFAULT_CONTEXT} if is_local else _details(named_or_current_context(settings, name))
+            )
         except SwarmError as error:
             failures.append(error)
     echo_objects(objects, format_)
@@ -135,7 +137,7 @@ def remove(force: bool, names: Sequence[str]) -> None:
     echo_each_failure(failures)
 
 
-def named_or_in_use(settings: Settings, name: str | None) -> SelectedContext:
+def named_or_current_context(settings: Settings, name: str | None) -> SelectedContext:
     """Raises InvalidArgument if no name is given and no context is in use."""
     if name is not None:
         return SelectedContext(name)

@@ -9,7 +9,7 @@ import click
 from pyswarm.cli.atomic_file import write_private_files
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.contexts.context import named_or_in_use
+from pyswarm.cli.commands.contexts.context import named_or_current_context
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.contexts.certificates import validity_of
 from pyswarm.cli.contexts.enrollment import docker_files
@@ -38,7 +38,7 @@ _DOCKER_TLS_PORT: Final = 2376
 @click.argument("name", required=False)
 @pass_settings
 def export(settings: Settings, directory: Path, name: str | None) -> None:
-    context = load_context(named_or_in_use(settings, name))
+    context = load_context(named_or_current_context(settings, name))
     files = run(docker_files(context))
     write_private_files(directory, files)
     host = shlex.quote(f"tcp://{context.addresses[0].host}:{_DOCKER_TLS_PORT}")

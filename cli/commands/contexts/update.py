@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.contexts.context import named_or_in_use
+from pyswarm.cli.commands.contexts.context import named_or_current_context
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.contexts.addresses import parse_address, parse_ssh_destination
 from pyswarm.cli.contexts.credentials import format_credentials
@@ -50,7 +50,7 @@ def update(
             remedy="Copy it from the output of the rotation. It is also the third part of a join token.",
         )
     managers = [parse_address(address) for address in addresses]
-    context = load_context(named_or_in_use(settings, name))
+    context = load_context(named_or_current_context(settings, name))
     if via is not None and not context.is_stored:
         raise InvalidArgument(
             f"--via needs a stored context, but the credentials come from {context.selected.name}",

@@ -115,7 +115,7 @@ def upgrade(
         raise click.UsageError("Missing option '--package'.")
     if not deployment.spec.needs_package and package is not None:
         raise click.UsageError("These machines take no --package: they are restarted from this installation.")
-    artefact = shared.given_artefact(package, sha256)
+    artefact = shared.artefact_from_flags(package, sha256)
     if cluster_state := upgrading.upgrade(deployment, artefact, workers_at_once=workers_at_once, is_dry_run=dry_run):
         shared.echo_cluster_state(cluster_state)
 

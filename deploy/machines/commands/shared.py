@@ -90,7 +90,7 @@ def open_deployment(name: str | None, *, timeout: float = Interaction.timeout_se
     return Deployment(records.existing(name), interaction_of(timeout=timeout))
 
 
-def given_artefact(package: str | None, sha256: str) -> Artefact | None:
+def artefact_from_flags(package: str | None, sha256: str) -> Artefact | None:
     if package is None and sha256:
         raise click.UsageError("--sha256 requires --package.")
     return None if package is None else artefact_of(package, sha256)

@@ -149,7 +149,7 @@ def _value(option: Option, value: str | bool | tuple[str, ...] | None) -> tuple[
 
 
 def _artefact(flags: Mapping[str, Any], before: DeploymentRecord | None) -> Artefact:
-    artefact = shared.given_artefact(flags["package"], flags["sha256"])
+    artefact = shared.artefact_from_flags(flags["package"], flags["sha256"])
     previous = before.desired.artefact if before else None
     if artefact is None:
         if previous is None:

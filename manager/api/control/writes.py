@@ -172,7 +172,9 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
         service = one_service(snapshot, request.id, rights.shows)
         if request.hold:
             resume = request.hold == pb.UPDATE_RESUME
-            plan = services.hold_update(snapshot, service.id, request.version, resume=resume, now=clock.now())
+            plan = services.pause_or_resume_update(
+                snapshot, service.id, request.version, resume=resume, now=clock.now()
+            )
         else:
             check_request(rights, snapshot, () if request.rollback else (spec,))
             if not (request.rollback or request.removes_newer_fields):

@@ -64,7 +64,7 @@ def cluster_spec(snapshot: Snapshot) -> ClusterSpec:
     return snapshot.cluster.spec if snapshot.cluster is not None else ClusterSpec()
 
 
-def place_of(node: Node, cluster: ClusterSpec) -> LocalNodeInfo | None:
+def data_path_role_of(node: Node, cluster: ClusterSpec) -> LocalNodeInfo | None:
     """Return a node's role in the data path; None while it has no number."""
     if not node.number:
         return None

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.manager.dispatcher.networks.contribution import MESH
-from pyswarm.manager.dispatcher.networks.mesh import cluster_spec, place_of
+from pyswarm.manager.dispatcher.networks.mesh import cluster_spec, data_path_role_of
 from pyswarm.manager.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.dispatcher.networks.topic import Chunk, Topic
 from pyswarm.manager.tasks.placement import is_lost
@@ -66,7 +66,11 @@ class SentNetworks:
         """Return the part of the table's current state that the node has not received, and record it as sent."""
         node = table.snapshot.node(self._node_id)
         held, self._held = self._held, {}
-        if not self.knows_networks or node is None or (place := place_of(node, cluster_spec(table.snapshot))) is None:
+        if (
+            not self.knows_networks
+            or node is None
+            or (place := data_path_role_of(node, cluster_spec(table.snapshot))) is None
+        ):
             return PendingUpdate(withdrawn=_withdrawals(held)) if held else NOTHING
         chunks: list[Chunk] = []
         digests: dict[str, int] = {}

@@ -8,9 +8,9 @@ from pyswarm.manager.ca.renewal import certified_node
 from pyswarm.manager.dispatcher.trust_reports import (
     TrustReport,
     Turns,
+    expected_trust_report,
     head_start_seconds,
     record_report,
-    wanted_report,
 )
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
@@ -40,7 +40,7 @@ class TrustSync:
         assert snapshot.cluster is not None
         root_ca = snapshot.cluster.root_ca
         response = pb.SyncTrustResponse(bundle_pem=root_ca.bundle_pem, signing_root_pem=root_ca.certificate_pem)
-        expected = wanted_report(root_ca)
+        expected = expected_trust_report(root_ca)
         only_adds_root = len(root_ca.trusted_pems) > 1 and report.bundle_digest != expected.bundle_digest
         if role is not Role.MANAGER and report != expected and not only_adds_root:
             response.wait_seconds = self._turns.wait_seconds(

@@ -66,7 +66,7 @@ def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, S
                 recheck_times += [] if start_after is None else [start_after]
                 if start_after is not None and start_after <= now:
                     waiting.append((slot, reason))
-    free_budget = disruption_budget(service, len(slots)) - disturbed(snapshot, slots.values(), now=now)
+    free_budget = disruption_budget(service, len(slots)) - count_disrupted_slots(snapshot, slots.values(), now=now)
     started = waiting[: max(0, free_budget)]
     if not starts_first(service):
         stop += [(task, reason) for slot, reason in started for task in slot.live]
@@ -82,11 +82,11 @@ def reason_to_move(snapshot: Snapshot, task: Task, *, now: float) -> str:
         return ""
     if is_drained(node):
         reason = f"node {node.description.hostname or node.id} is drained (index {node.version})"
-        return reason if now < drained_by(node) else ""
+        return reason if now < drain_deadline(node) else ""
     return task.move.why if task.move is not None else ""
 
 
-def drained_by(node: Node) -> float:
+def drain_deadline(node: Node) -> float:
     """Return when the tasks of a drained node must have left it."""
     return node.availability_since + node.spec.drain_timeout_seconds
 
@@ -113,7 +113,7 @@ def disruption_budget(service: Service, slots: int) -> int:
     return service.spec.move_config.parallelism or max(1, -(-slots // 4))
 
 
-def disturbed(snapshot: Snapshot, slots: Iterable[Slot], *, now: float) -> int:
+def count_disrupted_slots(snapshot: Snapshot, slots: Iterable[Slot], *, now: float) -> int:
     """Return how many slots do not run a task, or are in the middle of a move."""
     return sum(not slot.is_running or _is_moving(snapshot, slot, now) for slot in slots)
 
@@ -141,7 +141,7 @@ def _move_deadline(snapshot: Snapshot, task: Task) -> float | None:
     """Return the deadline of a task's move (on a drained node, the drain's); None if it is not being moved."""
     node = snapshot.node(task.node_id)
     if node is not None and is_drained(node):
-        return drained_by(node)
+        return drain_deadline(node)
     return None if task.move is None else task.move.since + MOVE_TIMEOUT_SECONDS
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.common.rules.state_reasons import node_reason
 from pyswarm.manager.operations.nodes import remove_node, volume_operation_on
-from pyswarm.manager.orchestrator.moves.drain import drained_by
+from pyswarm.manager.orchestrator.moves.drain import drain_deadline
 from pyswarm.manager.scheduler.cluster_users import cluster_volumes_on
 from pyswarm.manager.scheduler.volume_locations import local_volumes
 from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data
@@ -45,7 +45,7 @@ def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, no
     is_drained = node.spec.availability is Availability.DRAIN
     # Only a timeout of 0 stops tasks whose cluster volumes are still being copied.
     ends_copying = seconds == 0 and node.spec.drain_timeout_seconds and cluster_volumes_on(snapshot, node_id)
-    is_in_time = seconds is None or drained_by(node) <= now + seconds + _DEADLINE_JITTER_SECONDS
+    is_in_time = seconds is None or drain_deadline(node) <= now + seconds + _DEADLINE_JITTER_SECONDS
     if is_drained and is_in_time and not ends_copying:
         return Plan()
     timeout = node.spec.drain_timeout_seconds if seconds is None else seconds

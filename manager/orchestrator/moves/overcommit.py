@@ -2,7 +2,7 @@
 
 Reservations are checked when a task is placed, but a node may shrink afterwards: less memory, or a GPU taken out. Tasks
 that no longer fit are moved as by a rebalance, the lowest priority and the newest first. Every kind of resource is
-checked for every task (swarm mistake 38). Tasks of global services and jobs, and those with data on the node, stay
+checked for every task (swarm-pitfalls.md, 38). Tasks of global services and jobs, and those with data on the node, stay
 because they can run nowhere else. The node's total counts, not its allocatable resources, so tasks that were placed
 before an agent began to reserve some for the system keep running.
 """

@@ -3,8 +3,8 @@
 Everything is derived from stored state, so a new leader sees what the old one saw. A slot is *touched* when it needs a
 new task or has one, and *taken* when it has one. The new task of a taken slot is *broken* when it failed within the
 monitor time of its start, or did not run before the progress deadline; *settled* when the update may go on to the next
-slot; and *proven* when it ran for the whole monitor time. Only a slot's tasks of this update count (swarm mistake 31).
-A slot that was given up, or has completed and is not restarted, does not block the update.
+slot; and *proven* when it ran for the whole monitor time. Only a slot's tasks of this update count (swarm-pitfalls.md,
+31). A slot that was given up, or has completed and is not restarted, does not block the update.
 
 A task that its node failed to start is not broken: its slot stays unsettled until a retry runs, or until the update as
 a whole has made no progress for the progress deadline. A global task that waits for its node to recover has lapsed.
@@ -157,7 +157,7 @@ def _stalled_slots(service: Service, taken: Sequence[Slot], config: UpdateConfig
 
 
 def is_overdue(service: Service, task: Task, config: UpdateConfig, now: float) -> bool:
-    """Whether a task has missed its progress deadline (swarm mistake 36)."""
+    """Whether a task has missed its progress deadline (swarm-pitfalls.md, 36)."""
     is_excused = _waits_for_node_recovery(task) or waits_for_volume_operation(task)
     is_bounded = bool(config.progress_deadline_seconds) and not is_excused
     return is_bounded and task.state < TaskState.RUNNING and _due_at(service, task, config) <= now

@@ -1,7 +1,7 @@
 """Decide the next step of a rolling update or rollback (pure).
 
 The progress of each slot's new task comes from `progress.py`, which uses only stored state. So a new leader
-continues a half-done update without creating anything twice (swarm mistake 34). Slots are taken in the order given
+continues a half-done update without creating anything twice (swarm-pitfalls.md, 34). Slots are taken in the order given
 (ascending; descending for stable slots), those that do not run first. At most `parallelism` of them lack a settled new
 task at any time, and stop-first never leaves fewer than replicas - parallelism running, not counting broken or given-up
 slots. Canary steps limit how many are taken before those of the previous step are proven.
@@ -116,7 +116,7 @@ def with_reason(status: UpdateStatus, why: Why) -> UpdateStatus:
 
 
 def _exceeds_failure_ratio(progress: UpdateProgress, config: UpdateConfig) -> bool:
-    """Failures count against the slots that the update touches, not against all (swarm mistake 32).
+    """Failures count against the slots that the update touches, not against all (swarm-pitfalls.md, 32).
 
     With canary steps they count against the slots taken so far: a failed canary is one failure out of one. An update
     with the failure action `continue` tolerates all failures.
@@ -172,8 +172,8 @@ def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> boo
 class _Outdated:
     """Whether a live task must be replaced for the service's present spec.
 
-    A change of placement alone restarts nothing that still fits where it is (swarm mistake 37), nor does a new version
-    of a file that is replaced in place. The result is cached for each earlier spec and each node.
+    A change of placement alone restarts nothing that still fits where it is (swarm-pitfalls.md, 37), nor does a new
+    version of a file that is replaced in place. The result is cached for each earlier spec and each node.
     """
 
     def __init__(self, snapshot: Snapshot, service: Service) -> None:
@@ -278,7 +278,7 @@ def _on_failure(
             return start_rollback(snapshot, service, now=now, why=text)
         except SwarmError as error:
             text = f"{text}; it cannot be rolled back: {error.message}"
-    # A failing rollback pauses and stays paused (swarm mistake 33).
+    # A failing rollback pauses and stays paused (swarm-pitfalls.md, 33).
     state = UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED
     return UpdateStep(_with_status(service, state, now, text), why=text)
 

@@ -1,8 +1,8 @@
 """Detect start-first updates that deadlock because the new task needs capacity that the old one holds (pure).
 
 With a host port, a limit of replicas per node, full nodes or a full network, a slot's new task may fit nowhere while
-the old one runs, and the old one runs until there is a new one (swarm mistake 35). Such a slot is updated stop-first. A
-task that would not fit either way is left waiting, since stopping the old one would not help.
+the old one runs, and the old one runs until there is a new one (swarm-pitfalls.md, 35). Such a slot is updated
+stop-first. A task that would not fit either way is left waiting, since stopping the old one would not help.
 """
 
 from pyswarm.manager.allocator.addresses import full_network

@@ -11,7 +11,7 @@ from pyswarm.manager.volumes.cluster.snapshots import expired_snapshots
 from pyswarm.manager.volumes.cluster.state import cluster_of, is_settled, with_cluster, with_job, without_snapshot
 from pyswarm.manager.volumes.cluster.status import volume_problems
 from pyswarm.manager.volumes.copies import with_copies
-from pyswarm.manager.volumes.transitions import resumed
+from pyswarm.manager.volumes.transitions import clear_elapsed_delay
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, PoolAction
 
 
@@ -21,7 +21,7 @@ def maintain_volume(snapshot: Snapshot, volume_id: str, pools: PoolReports, *, n
         return Plan()
     cluster = cluster_of(stored)
     jobs = tuple(
-        replace(job, retry=resumed(job.retry, now))
+        replace(job, retry=clear_elapsed_delay(job.retry, now))
         for job in cluster.pending_jobs
         if not job.node_id or snapshot.node(job.node_id) is not None
     )

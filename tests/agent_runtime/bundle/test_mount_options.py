@@ -1,6 +1,6 @@
 """Options of mounts, as the specification's table has them."""
 
-from pyswarm.agent_runtime.bundle.mount_options import Attributes, Propagation, known, parse
+from pyswarm.agent_runtime.bundle.mount_options import Attributes, Propagation, generic_option_names, parse
 from pyswarm.agent_runtime.kernel import numbers as n
 
 
@@ -25,4 +25,4 @@ def test_every_option_of_the_specification_is_known() -> None:
     rnorelatime rnostrictatime rnosuid rnosymfollow ro rprivate rrelatime rro rrw rshared rslave rstrictatime rsuid
     rsymfollow runbindable rw shared slave strictatime suid symfollow tmpcopyup unbindable idmap ridmap"""
     file_systems = {"async"}
-    assert set(specified.split()) - file_systems - known() == set()
+    assert set(specified.split()) - file_systems - generic_option_names() == set()

@@ -20,7 +20,7 @@ from pyswarm.common.specs.gpu_reservations import with_gpus_reserved
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.standalone_ids import built_in_id
 from pyswarm.engine.docker_json.certificate import tls_info
-from pyswarm.engine.docker_json.docker_form import as_sent_of, at, docker_spec, shown_spec, without
+from pyswarm.engine.docker_json.docker_form import as_sent_of, at, docker_spec, spec_for_client, without
 from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.engine.docker_json.read_service import read_service
 from pyswarm.engine.docker_json.responses import TaskResponses
@@ -120,7 +120,7 @@ def with_member(body: Json, path: str, value: object) -> Json:
 def given_back(body: Json, **how: bool) -> Json:
     request = RecordingObject(body)
     spec = read_service(request)
-    return shown_spec(spec, as_sent_of(request.recorded, spec), **how)
+    return spec_for_client(spec, as_sent_of(request.recorded, spec), **how)
 
 
 def test_every_docker_field_is_in_the_spec() -> None:
@@ -163,7 +163,7 @@ def test_the_record_of_sent_fields_is_ignored_once_the_spec_changes() -> None:
     request = RecordingObject(LEAST)
     spec = read_service(request)
     other = replace(spec, update_config=model.UpdateConfig(parallelism=3))
-    assert shown_spec(other, as_sent_of(request.recorded, spec)) == docker_spec(other)
+    assert spec_for_client(other, as_sent_of(request.recorded, spec)) == docker_spec(other)
 
 
 def test_a_network_of_every_node_is_known_by_the_id_that_nodes_show() -> None:
@@ -212,7 +212,7 @@ def test_any_body_is_refused_or_given_back_as_the_same_spec(path: str, value: ob
         validate_service_spec(read := read_service(request))
         spec = read
     if spec is not None:
-        assert updated(spec, shown_spec(spec, as_sent_of(request.recorded, spec))) == spec
+        assert updated(spec, spec_for_client(spec, as_sent_of(request.recorded, spec))) == spec
 
 
 # -- updates

@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm.common.node_config.docker_checks import AddressPool
-from pyswarm.common.node_config.parse import DEFAULT_SETTINGS, as_toml, read_given, read_text
+from pyswarm.common.node_config.parse import DEFAULT_SETTINGS, as_toml, read_text, validate_config_values
 from pyswarm.common.node_config.schema import KEYS
 from pyswarm.common.specs.log_settings import LOG_DRIVERS
 from pyswarm.proto.model.spec import Ulimit
@@ -23,7 +23,7 @@ DAEMON_JSON = {
 
 def test_the_values_of_daemon_json_are_accepted_and_normalized():
     config = read_text("\n".join(f"{name} = {as_toml(value)}" for name, value in DAEMON_JSON.items()).encode())
-    assert config == read_given(DAEMON_JSON)
+    assert config == validate_config_values(DAEMON_JSON)
     settings = config.settings
     assert config.mistakes == ()
     assert settings.registry_mirrors == ("https://mirror.lab:5000/", "http://10.0.0.9/hub/")

@@ -13,8 +13,8 @@ from pyswarm.common.node_config.parse import (
     ParsedConfig,
     as_toml,
     complete,
-    read_given,
     read_text,
+    validate_config_values,
 )
 from pyswarm.common.node_config.schema import KEYS
 from pyswarm.deploy.lab.topology import HostPlan, LabPlan, config_toml
@@ -170,8 +170,10 @@ values = st.recursive(
 @pytest.mark.long
 @given(st.dictionaries(st.sampled_from(sorted(KEYS)) | st.text(max_size=12), values, max_size=4))
 def test_no_value_ends_in_a_traceback(written: dict[str, object]):
-    reading = read_given(written)
-    assert read_given(reading.given) == ParsedConfig(reading.settings, reading.given), "what is taken has no mistake"
+    reading = validate_config_values(written)
+    assert validate_config_values(reading.given) == ParsedConfig(reading.settings, reading.given), (
+        "what is taken has no mistake"
+    )
     assert len(reading.mistakes) + len(reading.given) >= len(written)
 
 

@@ -13,7 +13,7 @@ from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.api.routes import _route_list
 from pyswarm.manager.explain.explanation import explain_service
-from pyswarm.manager.metrics.figures import fill_figures
+from pyswarm.manager.metrics.figures import fill_cluster_metrics
 from pyswarm.manager.metrics.outcomes import Outcomes
 from pyswarm.manager.overview.counts import TaskCounter
 from pyswarm.manager.store.snapshot import Snapshot
@@ -110,7 +110,11 @@ def test_every_place_gives_the_same_answer() -> None:
     assert (status.tone, status.label, status.detail) == ("bad", "Not serving", ELSEWHERE)
 
     figures = metrics_pb2.ClusterMetrics()
-    list(fill_figures(figures, snapshot, rights=UNRESTRICTED, outcomes=Outcomes(), certificate_expiry=lambda _: None))
+    list(
+        fill_cluster_metrics(
+            figures, snapshot, rights=UNRESTRICTED, outcomes=Outcomes(), certificate_expiry=lambda _: None
+        )
+    )
     (row,) = figures.services
     assert row.tasks_not_serving == 1
     (finding,) = port_findings([(row.name, row.port_problem)])

@@ -66,7 +66,7 @@ from pyswarm.common.values.detach_keys import parse_keys
 from pyswarm.common.values.network_address import is_remote_host_address, unmapped_address
 from pyswarm.common.values.resolv_conf import parse_nameservers
 from pyswarm.common.values.text_encoding import encoding_of
-from pyswarm.engine.docker_json.image_progress import platform_in
+from pyswarm.engine.docker_json.image_progress import platform_from_query
 from pyswarm.engine.docker_json.registry_auth import login_of
 from pyswarm.engine.docker_json.top import top_json
 from pyswarm.engine.http.target import read_target
@@ -335,7 +335,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/values/text_encoding.py:encoding_of": lambda text: encoding_of(text.encode()),
     "common/values/ports.py:without_address": ports.without_address,
     "common/docker_api/container_body/create.py:parse_create_request": _creation,
-    "engine/docker_json/image_progress.py:platform_in": platform_in,
+    "engine/docker_json/image_progress.py:platform_from_query": platform_from_query,
     "engine/docker_json/registry_auth.py:login_of": login_of,
     "common/values/ports.py:port_range": lambda text: ports.port_range(text, text),
     "common/values/ports.py:parse_short_port": ports.parse_short_port,

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.networks.mesh import (
     cluster_spec,
+    data_path_role_of,
     has_mesh,
     ingress_ports,
     is_entry,
     is_published_for_ipv6,
-    place_of,
 )
 from pyswarm.manager.dispatcher.networks.sent_networks import PendingUpdate
 from pyswarm.manager.dispatcher.networks.views import full_network_update, is_placed, is_serving, peer_of
@@ -96,7 +96,9 @@ def expected_views(snapshot: Snapshot, node_id: str) -> Views:
     ids = {on.network_id for _, revision in own for on in revision.task_template.networks}
     ids |= {attachment.network_id for attachment in snapshot.found_by(Attachment, "node", node_id)}
     networks = tuple(full_network_update(snapshot, network) for network in snapshot.all(Network) if network.id in ids)
-    update = NetworkUpdate(True, place_of(node, cluster_spec(snapshot)), networks, _expected_mesh(snapshot, node))
+    update = NetworkUpdate(
+        True, data_path_role_of(node, cluster_spec(snapshot)), networks, _expected_mesh(snapshot, node)
+    )
     return apply_updates(Views(), [update])[0]
 
 

@@ -21,7 +21,7 @@ from pyswarm.manager.operations.secret_rotation import prune_payloads, rotate_pa
 from pyswarm.manager.operations.secrets import create_payload
 from pyswarm.manager.operations.services import (
     create_service,
-    hold_update,
+    pause_or_resume_update,
     remove_service,
     service_counts,
     update_service,
@@ -124,11 +124,11 @@ def _(size: int) -> Work:
     return partial(update_service, snapshot_of(many, map(a_revision, many)), "s000000", 0, spec)
 
 
-@shape(hold_update, "of a service with many tasks")
+@shape(pause_or_resume_update, "of a service with many tasks")
 def _(size: int) -> Work:
     service = replace(a_service(replicas=size), update_status=UpdateStatus(UpdateState.UPDATING, NOW))
     snapshot = snapshot_of([service], replicas(service, size, nodes_for(size)))
-    return partial(hold_update, snapshot, service.id, 0, resume=False, now=NOW)
+    return partial(pause_or_resume_update, snapshot, service.id, 0, resume=False, now=NOW)
 
 
 @shape(remove_service, "with many tasks")

@@ -7,7 +7,7 @@ from lib.pki.two_roots import TwoRoots
 from lib.shapes.parts import Work, nodes, shape
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.trust_reports import head_start_seconds, record_report, wanted_report
+from pyswarm.manager.dispatcher.trust_reports import expected_trust_report, head_start_seconds, record_report
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import ManagerStatus
@@ -24,7 +24,7 @@ def _reissuing(size: int) -> Snapshot:
 def _(size: int) -> Work:
     snapshot = _reissuing(size)
     assert snapshot.cluster is not None
-    report = wanted_report(snapshot.cluster.root_ca)
+    report = expected_trust_report(snapshot.cluster.root_ca)
     return lambda: [record_report(snapshot, node, Role.WORKER, report) for node in snapshot.nodes()]
 
 

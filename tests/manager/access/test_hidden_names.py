@@ -13,7 +13,7 @@ from pyswarm.manager.access import redaction
 from pyswarm.manager.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.access.scope import Scope
 from pyswarm.manager.api.control.explain import explain
-from pyswarm.manager.hidden_names import shown, shown_volume_error
+from pyswarm.manager.hidden_names import mask_volume_error, shown
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -95,7 +95,7 @@ def test_a_lost_race_for_a_name_does_not_show_the_id_of_the_other_service() -> N
 @pytest.mark.parametrize(("rights", "is_shown"), [(SHOP, False), (UNRESTRICTED, True)])
 def test_only_an_unscoped_user_sees_the_error_of_a_volume_job(rights: Rights, is_shown: bool) -> None:
     with rights.masking_errors():
-        assert ("blog_data" in shown_volume_error("cannot read blog_data")) == is_shown
+        assert ("blog_data" in mask_volume_error("cannot read blog_data")) == is_shown
 
 
 @pytest.mark.parametrize("sentence", ["", "{storage} is taken: {owner} has it", "{owner} holds {storage}"])

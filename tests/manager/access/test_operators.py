@@ -6,7 +6,7 @@ from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.elevated import ELEVATED, container, port, template, volume
 from msgspec.structs import replace
 
-from pyswarm.engine.docker_json.docker_form import as_sent_of, docker_spec, shown_spec
+from pyswarm.engine.docker_json.docker_form import as_sent_of, docker_spec, spec_for_client
 from pyswarm.manager.access.checks import authorize
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.store.changes import Create, Delete, Update
@@ -249,7 +249,7 @@ async def test_an_operator_cannot_plant_settings_in_what_dockers_clients_read_an
     document = docker_spec(spec)
     document["TaskTemplate"]["ContainerSpec"]["CapabilityAdd"] = ["CAP_SYS_ADMIN"]
     planted = as_sent_of(document, spec)
-    assert "CAP_SYS_ADMIN" in str(shown_spec(spec, planted))
+    assert "CAP_SYS_ADMIN" in str(spec_for_client(spec, planted))
     api.act_as(OPERATOR)
     request = pb.CreateServiceRequest(spec=spec_message(spec), as_sent=to_message(planted, types_pb2.AsSent))
     await api.control.CreateService(request, None)

@@ -102,7 +102,7 @@ class Client:
 
     def _receive(self) -> None:
         self.views, changes = apply_updates(self.views, [update_from(self._session.catch_up(self.table))])
-        for record in entries.of_changes(changes):
+        for record in entries.records_of_changes(changes):
             if self._is_older_agent and isinstance(record, records.Service):
                 record = record._replace(ready_aliases=(), task_aliases=())
             self._zone.apply(records.from_line(records.to_lines([record])))

@@ -96,7 +96,7 @@ async def _end(leading: "asyncio.Task[None]") -> None:
     await asyncio.gather(leading, return_exceptions=True)
 
 
-async def test_all_leader_tasks_end_when_leadership_is_lost(led: LeaderHarness):  # swarm mistake 28
+async def test_all_leader_tasks_end_when_leadership_is_lost(led: LeaderHarness):  # swarm-pitfalls.md, 28
     before = asyncio.all_tasks()
     for _ in range(3):
         await _end(led.lead())

@@ -106,7 +106,7 @@ def test_a_demotion_leaves_a_quorum_of_managers_that_can_be_reached(
             check_demotion(snapshot, f"m{managers}", raft_ids)
 
 
-async def test_a_demoted_manager_leaves_the_group_before_its_role_changes():  # swarm mistake 50
+async def test_a_demoted_manager_leaves_the_group_before_its_role_changes():  # swarm-pitfalls.md, 50
     group = await Group(with_desired_role(a_node("m2", role=Role.MANAGER), Role.WORKER)).fill(OTHER)
     group.consensus.is_stuck = True
     with pytest.raises(Unavailable):
@@ -119,7 +119,7 @@ async def test_a_demoted_manager_leaves_the_group_before_its_role_changes():  # 
     assert group.stored.manager_status is None
 
 
-async def test_a_promoted_node_gets_its_role_and_joins_the_group_by_itself():  # swarm mistake 50
+async def test_a_promoted_node_gets_its_role_and_joins_the_group_by_itself():  # swarm-pitfalls.md, 50
     group = await Group(with_desired_role(a_node("m2"), Role.MANAGER)).fill()
     await group.change()
     assert (group.stored.role, group.consensus.members()) == (Role.MANAGER, (FAKE_MEMBER,))

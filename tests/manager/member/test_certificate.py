@@ -56,7 +56,7 @@ async def newcomer(tmp_path: Path) -> AsyncIterator[JoiningManager]:
 
 
 async def test_a_manager_certificate_follows_the_stored_role_not_the_desired_role(newcomer: JoiningManager):
-    """Promotion: the role comes first, by the role manager, then the certificate (swarm mistake 50)."""
+    """Promotion: the role comes first, by the role manager, then the certificate (swarm-pitfalls.md, 50)."""
     node = newcomer.manager.store.view.node("m2")
     assert node is not None
     await newcomer.becomes(spec=replace(node.spec, role=Role.MANAGER))

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.histogram import BOUNDS_SECONDS, Histogram
-from pyswarm.manager.metrics.figures import TASKS_PER_STEP, fill_figures
+from pyswarm.manager.metrics.figures import TASKS_PER_STEP, fill_cluster_metrics
 from pyswarm.manager.metrics.outcomes import Outcomes
 from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -22,7 +22,9 @@ from pyswarm.proto.v1 import metrics_pb2 as pb
 def figures_of(snapshot: Snapshot) -> tuple[pb.ClusterMetrics, int]:
     """Return the figures, and the number of steps."""
     figures = pb.ClusterMetrics()
-    steps = fill_figures(figures, snapshot, rights=UNRESTRICTED, outcomes=Outcomes(), certificate_expiry={"a": 9.0}.get)
+    steps = fill_cluster_metrics(
+        figures, snapshot, rights=UNRESTRICTED, outcomes=Outcomes(), certificate_expiry={"a": 9.0}.get
+    )
     return figures, len(list(steps))
 
 

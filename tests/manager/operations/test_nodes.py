@@ -35,7 +35,7 @@ def test_the_nodes_of_managers_that_moved_store_their_new_addresses():
     assert sync_manager_addresses(Snapshot.of(first, moved, worker, version=2), addresses).changes == ()
 
 
-def test_a_removed_nodes_tasks_and_certificate_go_in_the_plan_that_removes_it():  # swarm mistake 49
+def test_a_removed_nodes_tasks_and_certificate_go_in_the_plan_that_removes_it():  # swarm-pitfalls.md, 49
     cluster = a_cluster()
     running, ended = a_task("t1", node="n1"), a_task("t2", node="n1", slot=2, state=TaskState.COMPLETE)
     elsewhere = a_task("t3", node="n2", slot=3)
@@ -84,7 +84,7 @@ def test_a_node_that_is_up_is_not_removed_without_force():
     ("state", "is_moved"),
     [
         pytest.param(NodeState.READY, False, id="it is there"),
-        pytest.param(NodeState.UNKNOWN, False, id="a new leader has not heard of it yet"),  # swarm mistake 46
+        pytest.param(NodeState.UNKNOWN, False, id="a new leader has not heard of it yet"),  # swarm-pitfalls.md, 46
         pytest.param(NodeState.DOWN, True, id="it is down"),
         pytest.param(NodeState.DISCONNECTED, True, id="it disconnected gracefully"),
     ],
@@ -96,7 +96,7 @@ def test_only_a_node_that_is_known_to_be_lost_loses_its_tasks(state: NodeState, 
     assert bool(reconcile(snapshot, web, now=NOW, new_id=lambda: "new").changes) is is_moved
 
 
-def test_how_long_a_node_has_been_gone_is_counted_from_when_it_went_under_any_leader():  # swarm mistake 59
+def test_how_long_a_node_has_been_gone_is_counted_from_when_it_went_under_any_leader():  # swarm-pitfalls.md, 59
     web = a_service("web", restart=RestartPolicy(condition=RestartCondition.NONE))
     node = a_node("n1", state=NodeState.DOWN)
     node = replace(node, status=replace(node.status, changed_at=NOW))

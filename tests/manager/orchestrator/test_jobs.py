@@ -125,7 +125,7 @@ def test_a_condition_of_any_does_not_run_a_completed_task_again():
     assert len(world.tasks("sums")) == 1
 
 
-def test_a_task_of_a_lost_node_is_run_elsewhere_at_once_and_that_is_no_attempt():  # swarm mistake 29
+def test_a_task_of_a_lost_node_is_run_elsewhere_at_once_and_that_is_no_attempt():  # swarm-pitfalls.md, 29
     world = start(sums(2, 2, restart=RestartPolicy(delay_seconds=60, max_attempts=1)))
     lost = world.running("sums")[0]
     before = world.clock.now()
@@ -162,7 +162,7 @@ def _at_most_one_at_work(world: World) -> None:
     assert len([t for t in world.running("sums") if t.slot == 1]) <= 1
 
 
-def test_each_change_is_a_new_run_whose_earlier_tasks_do_not_count():  # swarm mistake 26
+def test_each_change_is_a_new_run_whose_earlier_tasks_do_not_count():  # swarm-pitfalls.md, 26
     world = World()
     world.create(sums(2, 2))
     world.settle()
@@ -184,7 +184,7 @@ def test_a_run_that_is_replaced_while_it_works_is_stopped():
     assert len(completed(world)) == 2
 
 
-def test_the_history_of_a_job_is_trimmed():  # swarm mistake 30
+def test_the_history_of_a_job_is_trimmed():  # swarm-pitfalls.md, 30
     world = World()
     world.create(sums(2, 2))
     for run in range(9):
@@ -196,7 +196,7 @@ def test_the_history_of_a_job_is_trimmed():  # swarm mistake 30
     assert len(completed(world)) == 2
 
 
-def test_a_failing_global_job_stops_trying_on_each_node():  # swarm mistake 27
+def test_a_failing_global_job_stops_trying_on_each_node():  # swarm-pitfalls.md, 27
     world = World(nodes=2)
     world.create(broken(everywhere(restart=RestartPolicy(max_attempts=1, delay_seconds=1)), world))
     world.settle()

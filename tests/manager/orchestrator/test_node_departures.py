@@ -6,7 +6,7 @@ import pytest
 from lib.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.moves.drain import drained_by
+from pyswarm.manager.orchestrator.moves.drain import drain_deadline
 from pyswarm.manager.orchestrator.moves.node_departures import (
     NEVER_JOINED_SECONDS,
     remove_if_dead,
@@ -88,9 +88,9 @@ def test_a_repeated_drain_can_only_shorten_the_deadline() -> None:
         return request_drain(Snapshot.of(node, version=1), "n1", seconds=seconds, now=now)
 
     drained = changed(asked(a_node(), 60.0, 100.0))
-    assert (drained.spec.availability, drained_by(drained)) == (Availability.DRAIN, 160.0)
+    assert (drained.spec.availability, drain_deadline(drained)) == (Availability.DRAIN, 160.0)
     assert not any(asked(drained, seconds, 110.0).changes for seconds in (None, 49.9, 500.0))
-    assert drained_by(changed(asked(drained, 5.0, 110.0))) == 115.0
+    assert drain_deadline(changed(asked(drained, 5.0, 110.0))) == 115.0
     with pytest.raises(NotFound):
         asked(a_node("other"), None, 0.0)
 

@@ -147,6 +147,8 @@ def test_the_update_pauses_when_the_restart_policy_gives_up_and_can_be_resumed(o
     world.broken.clear()
     world.clock.advance(1)
     service = world.service("web")
-    world.apply(services.hold_update(world.snapshot, service.id, 0, resume=True, now=world.clock.now()).changes)
+    world.apply(
+        services.pause_or_resume_update(world.snapshot, service.id, 0, resume=True, now=world.clock.now()).changes
+    )
     world.settle()
     assert state(world) is UpdateState.COMPLETED

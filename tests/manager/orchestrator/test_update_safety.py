@@ -125,7 +125,7 @@ class CheckedWorld:
             world.fail(running[number % len(running)])
         elif action in ("pause", "resume"):
             try:
-                plan = services.hold_update(
+                plan = services.pause_or_resume_update(
                     world.snapshot, service.id, 0, resume=action == "resume", now=world.clock.now()
                 )
             except FailedPrecondition:

@@ -407,7 +407,9 @@ def test_a_canary_step_is_a_count_or_a_percentage(step: str, slots: int):
 
 def hold(world: World, *, resume: bool) -> None:
     service = world.service("web")
-    plan = services.hold_update(world.snapshot, service.id, service.version, resume=resume, now=world.clock.now())
+    plan = services.pause_or_resume_update(
+        world.snapshot, service.id, service.version, resume=resume, now=world.clock.now()
+    )
     world.apply(plan.changes)
 
 

@@ -9,7 +9,7 @@ from lib.elevated import volume
 from msgspec.structs import replace
 
 from pyswarm.manager.leader.offload import run_inline
-from pyswarm.manager.leader.volume_owners import keep_volume_owners
+from pyswarm.manager.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.ownership import volume_owners
 from pyswarm.manager.ownership.volume_owners import record_owners
 from pyswarm.manager.store.changes import Delete, Update
@@ -30,7 +30,7 @@ async def test_the_leader_records_owners_once_all_managers_can_store_them_and_ke
         return owner.id, owner.stack, bool(owner.service_id)
 
     async with asyncio.TaskGroup() as group:
-        loop = group.create_task(keep_volume_owners(api.store, api.writer, run_inline))
+        loop = group.create_task(maintain_volume_owners(api.store, api.writer, run_inline))
         with commits:
             await asyncio.sleep(0)
             await api.writer.write((Update(replace(api.store.view.cluster, format=FORMAT)),))

@@ -24,7 +24,7 @@ def nodes_of(snapshot: Snapshot, table: NodeTable | None = None) -> Counter[str]
     return Counter(c.object.node_id for c in plan.changes if isinstance(c, Update) and isinstance(c.object, Task))
 
 
-def test_what_was_decided_and_not_yet_written_counts_and_is_given_back_when_it_was_not():  # swarm mistake 39
+def test_what_was_decided_and_not_yet_written_counts_and_is_given_back_when_it_was_not():  # swarm-pitfalls.md, 39
     fat = a_service("fat", reserve_memory_bytes=6 * GIB)
     first, second = waiting(fat, 2)
     snapshot = Snapshot.of(fat, a_revision(fat), a_node("n1"), first, second, version=1)
@@ -36,7 +36,7 @@ def test_what_was_decided_and_not_yet_written_counts_and_is_given_back_when_it_w
     assert schedule(snapshot, [second], now=1.0, table=table).changes[0].object.node_id == "n1"  # type: ignore[union-attr]
 
 
-def test_a_new_version_is_not_punished_for_the_failures_of_the_old_one():  # swarm mistake 40
+def test_a_new_version_is_not_punished_for_the_failures_of_the_old_one():  # swarm-pitfalls.md, 40
     old = a_service("web")
     new = replace(old, spec_version=2)
     failed = [
@@ -48,7 +48,7 @@ def test_a_new_version_is_not_punished_for_the_failures_of_the_old_one():  # swa
     assert nodes_of(Snapshot.of(*both, *waiting(new, 2, "new"), version=1)) == {"n1": 1, "n2": 1}
 
 
-def test_an_empty_node_is_not_filled_at_the_cost_of_balance_within_a_service():  # swarm mistake 41
+def test_an_empty_node_is_not_filled_at_the_cost_of_balance_within_a_service():  # swarm-pitfalls.md, 41
     web, other = a_service("web"), a_service("other")
     # n1 is full of other tasks, n2 has one of the service, n3 has just come back and is empty.
     there = [a_task(f"o{n}", service=other, slot=n, node="n1") for n in range(1, 9)]
@@ -59,7 +59,7 @@ def test_an_empty_node_is_not_filled_at_the_cost_of_balance_within_a_service(): 
     assert nodes_of(snapshot) == {"n1": 1, "n3": 1}
 
 
-def test_a_node_without_a_label_is_one_with_another_value():  # swarm mistake 42
+def test_a_node_without_a_label_is_one_with_another_value():  # swarm-pitfalls.md, 42
     bare, ssd = a_node("bare"), a_node("ssd", labels={"disk": "ssd"})
     assert satisfies(bare, ["node.labels.disk!=ssd"])
     assert not satisfies(bare, ["node.labels.disk==ssd"])

@@ -51,13 +51,13 @@ def test_tasks_addresses_and_aliases_that_are_gone_never_answer(steps: list[tupl
     with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
         patch.setattr(names_file, "SLACK_BYTES", 0)
         path = Path(folder, "names.log")
-        writer, reader = Writer(path, lambda: entries.of_views(views)), Reader(path)
+        writer, reader = Writer(path, lambda: entries.records_of_views(views)), Reader(path)
         for update, is_asked in [*steps, (NetworkUpdate(), True)]:
             views, changes = apply_updates(views, [update])
-            writer.append(entries.of_changes(changes))
+            writer.append(entries.records_of_changes(changes))
             if is_asked:
                 fresh = Zone()
-                for record in entries.of_views(views):
+                for record in entries.records_of_views(views):
                     fresh.apply(record)
                 assert all_answers(reader.zone()) == all_answers(fresh)
         writer.close()

@@ -66,4 +66,4 @@ def test_the_agent_knows_the_routed_ports_but_the_dns_server_learns_nothing(node
     assert node.networks.routed_ports("other") == ()
     assert b"10.0.16.0" in node.paths.names_file.read_bytes()
     assert b"10.255." not in node.paths.names_file.read_bytes()
-    assert "10.255." not in repr(list(entries.of_views(node.networks.views)))
+    assert "10.255." not in repr(list(entries.records_of_views(node.networks.views)))

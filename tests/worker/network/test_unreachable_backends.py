@@ -90,7 +90,7 @@ def test_the_dns_server_learns_of_a_hidden_backend_and_of_nothing_else() -> None
         Views(), [NetworkUpdate(networks=(NetworkViewUpdate("front", NETWORKS["front"], backends),))]
     )
     _, changes = BackendFilter(views).apply(*apply_updates(views, []), frozenset({PeerPath(Tunnel.OVERLAY, 2)}))
-    (record,) = entries.of_changes(changes)
+    (record,) = entries.records_of_changes(changes)
     assert isinstance(record, records.Endpoint)
     assert (record.address, record.is_serving) == ("10.0.1.2", False)
 

@@ -23,7 +23,7 @@ from pyswarm.worker.agent.tasks.container import GRACE_AFTER_HOOK_SECONDS, TaskC
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.members import TaskMember, members_of
 from pyswarm.worker.agent.tasks.record import TaskRecord
-from pyswarm.worker.agent.tasks.resources import Prepared, naming_errors, runtime_wait_reason
+from pyswarm.worker.agent.tasks.resources import Prepared, runtime_wait_reason, with_companion_in_errors
 
 log = get_logger(__name__)
 
@@ -129,7 +129,7 @@ class InitContainer(_Companion):
 
     async def start(self) -> None:
         self._report_wait(runtime_wait_reason(self.member, "start", fs_group=self._record.accepted.spec.fs_group))
-        with naming_errors(self.member):
+        with with_companion_in_errors(self.member):
             try:
                 await self.container.start_new_run()
             except Unavailable:
@@ -210,7 +210,7 @@ class Sidecar(_Companion):
         if not is_restart:
             self._report_wait(runtime_wait_reason(self.member, "start", fs_group=self._record.accepted.spec.fs_group))
         try:
-            with naming_errors(self.member):
+            with with_companion_in_errors(self.member):
                 await self.container.start_new_run()
         except SwarmError as error:
             if not is_restart or isinstance(error, Unavailable):

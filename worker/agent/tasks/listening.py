@@ -92,7 +92,11 @@ class ListenerWatch:
         listeners = await self._network.listeners(self._record.task_id, pid=container.pid)
         # A program that is exiting has closed its ports, which is not worth reporting.
         is_alive = self._container.is_alive and self._record.state <= TaskState.RUNNING
-        if listeners is not None and is_alive and differ(self._record.status.listeners, listeners, self._targets()):
+        if (
+            listeners is not None
+            and is_alive
+            and listeners_differ(self._record.status.listeners, listeners, self._targets())
+        ):
             self._record.record_listeners(listeners)
         return listeners
 
@@ -108,7 +112,7 @@ def watch_interval_seconds(unchanged_seconds: float, *, serves: bool) -> float:
     return min(max(unchanged_seconds / 10, UNSERVED_WATCH_SECONDS_MIN), UNSERVED_WATCH_SECONDS_MAX)
 
 
-def differ(reported: Listeners | None, current: Listeners, targets: Collection[int]) -> bool:
+def listeners_differ(reported: Listeners | None, current: Listeners, targets: Collection[int]) -> bool:
     """Whether a change is worth reporting. Short-lived ports, such as FTP's data ports, are not."""
     if reported is None:
         return True

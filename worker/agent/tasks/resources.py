@@ -81,7 +81,7 @@ class ImageResource:
         pulled: dict[str, PulledImage] = {}
         for member in members_of(task):
             if member.spec.image not in pulled:
-                with naming_errors(member, suffix=True):
+                with with_companion_in_errors(member, suffix=True):
                     pulled[member.spec.image] = await self._pull(member.spec.image, prepared)
         return replace(prepared, images={member.id: pulled[member.spec.image] for member in members_of(task)})
 
@@ -112,7 +112,7 @@ class NodePolicyCheck:
         for member in members_of(task):
             privileges = privileges_of(member.spec)
             if refusal := denial_reason(privileges, node):
-                with naming_errors(member):
+                with with_companion_in_errors(member):
                     raise FailedPrecondition(
                         f"{refusal} on {node.hostname}", remedy=remedy_for(privileges, node, node.hostname)
                     )
@@ -178,7 +178,7 @@ class FilesResource:
             if member.spec.secrets or member.spec.configs:
                 prepared.report_wait("writing its secrets and configs")
                 values = template_values(task, self._context.node_id, self._context.node, prepared.joined.address)
-                with naming_errors(member):
+                with with_companion_in_errors(member):
                     files[member.id] = await self._context.secrets.write(
                         task.task.id, expand_spec(member.spec, values), values, container=member.companion_name
                     )
@@ -221,7 +221,7 @@ class ContainerResource:
     async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
         containers = {}
         for member in members_of(task):
-            with naming_errors(member):
+            with with_companion_in_errors(member):
                 config = self._config(task, member, prepared)
                 prepared.report_wait(runtime_wait_reason(member, "create"))
                 containers[member.id] = await self._context.runtime.create(member.id, config)
@@ -250,7 +250,7 @@ class ContainerResource:
 
 
 @contextmanager
-def naming_errors(member: TaskMember, *, suffix: bool = False) -> Iterator[None]:
+def with_companion_in_errors(member: TaskMember, *, suffix: bool = False) -> Iterator[None]:
     """Add a companion's name to SwarmErrors: as a prefix, or as a suffix where scripts match the beginning."""
     try:
         yield

@@ -19,7 +19,7 @@ from pyswarm.worker.docker.engine.inspection import (
     NODE_LABEL,
     SIGTERM,
     Signal,
-    inspection_of_damaged,
+    fallback_inspection,
     own_id,
     parse_container,
 )
@@ -114,7 +114,7 @@ class OwnContainers:
         try:
             return await inspect_by_name(self._client, container_id)  # a brief failure must not lose the exit code
         except EngineFailure as error:
-            return inspection_of_damaged(entry, container_id, error.message)
+            return fallback_inspection(entry, container_id, error.message)
 
     async def all(self) -> list[pb.Container]:
         """Raises only Unavailable: whatever makes the listing fail, the agent can only wait for Docker Engine."""

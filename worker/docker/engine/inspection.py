@@ -80,7 +80,7 @@ def parse_container(inspection: JsonObject, foreign_signal: Signal | None = None
     )
 
 
-def inspection_of_damaged(entry: JsonObject, name: str, reason: str) -> JsonObject:
+def fallback_inspection(entry: JsonObject, name: str, reason: str) -> JsonObject:
     """Return a substitute for the inspection of a container that does not run, from its entry in a listing."""
     return JsonObject(
         {

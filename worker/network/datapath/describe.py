@@ -53,7 +53,7 @@ class _MissingSupport(NamedTuple):
     wireguard: str
 
 
-def data_path_of(paths: NodePaths, *, address: str, towards: str) -> DataPath:
+def detect_data_path(paths: NodePaths, *, address: str, towards: str) -> DataPath:
     """Describe the calling thread's machine. A missing feature is not an error.
 
     `address` defaults to the source address of packets sent to `towards`, and is empty while there is no route.

@@ -32,7 +32,9 @@ def problems_of(faults: Iterable[Fault], *, own: Peer, port: int) -> list[Networ
     ]
 
 
-def isolation_of(probed: Collection[PeerPath], silent: Collection[PeerPath], *, port: int) -> list[NetworkTrouble]:
+def isolation_problems(
+    probed: Collection[PeerPath], silent: Collection[PeerPath], *, port: int
+) -> list[NetworkTrouble]:
     """Return a problem for each UDP port on which this node has several peers and reaches none of them."""
     problems = []
     for is_encrypted in (False, True):
@@ -46,7 +48,7 @@ def isolation_of(probed: Collection[PeerPath], silent: Collection[PeerPath], *, 
     return problems
 
 
-def without_offload(own: Peer, devices: Collection[str]) -> NetworkTrouble:
+def offload_disabled_problem(own: Peer, devices: Collection[str]) -> NetworkTrouble:
     """Return the message about tunnels whose checksum offload is switched off."""
     return NetworkTrouble(
         f"{own.hostname} has disabled checksum offload on its tunnels ({', '.join(sorted(devices))}), because "

@@ -26,7 +26,7 @@ from pyswarm.worker.network.datapath.rounds import (
     Rounds,
     Tunnel,
     Verdict,
-    changes_paths,
+    affects_paths,
     paths_of,
     tunnels_of,
 )
@@ -90,7 +90,7 @@ class DataPathProber:
 
     async def follow(self, views: Views, changes: Changes) -> None:
         self._views = views
-        if changes_paths(changes):
+        if affects_paths(changes):
             self._has_changes.set()
         if any(net.settings.new is None for net in changes.networks):
             await self._close_taps()  # the overlay namespace may be about to be removed
@@ -209,7 +209,7 @@ class DataPathProber:
 
     async def _report_reachability(self) -> None:
         silent, port = self._reachability.silent, self._views.place.port
-        self._isolation = tuple(findings.isolation_of(self._rounds.paths(), silent, port=port)) if silent else ()
+        self._isolation = tuple(findings.isolation_problems(self._rounds.paths(), silent, port=port)) if silent else ()
         # A path that loses large or offloaded packets answers small probes, but connections hang on it too.
         unreachable = frozenset((*self._reachability.unreachable, *self._rounds.faults))
         if unreachable == self._unreachable:
@@ -262,7 +262,7 @@ class DataPathProber:
         problems = findings.problems_of(faults, own=own, port=views.place.port)
         taps = (device for tunnel, device in self._taps.items() if tunnel not in self._offload_trials)
         if names := [device.name for device in taps if not device.offloads]:
-            problems.append(findings.without_offload(own, names))
+            problems.append(findings.offload_disabled_problem(own, names))
         for problem in problems:
             if problem not in self._problems:
                 log.warning(problem.what, remedy=problem.remedy)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from pyswarm.worker.network.tunnel_addressing import tunnel_address, tunnel_hardware_address
 
 GROUP = IPv4Address("224.0.0.254")
-GROUP_AT = 30
+GROUP_OFFSET = 30
 """The offset of the destination address in a frame."""
 
 _PORT = 1021

@@ -23,7 +23,7 @@ ROUND_SECONDS = 5.0
 """The pause after a round that was answered. It bounds how long a loss goes unnoticed."""
 
 ATTEMPT_SECONDS = 2.0
-ATTEMPTS_AT_ONCE = 64
+ATTEMPTS_PER_SECOND_MAX = 64
 """Half are reserved for retries. If there are more paths than that allows, rounds are less frequent."""
 
 _PROPAGATION_SECONDS = 10.0
@@ -85,7 +85,7 @@ def tunnels_of(views: Views) -> frozenset[Tunnel]:
     return frozenset(tunnel for tunnel, peers in groups if len(peers) > (views.place.number in peers))
 
 
-def changes_paths(changes: Changes) -> bool:
+def affects_paths(changes: Changes) -> bool:
     """Whether these changes may affect paths or tunnels. A node that is already a peer may join a network."""
     if changes.peers or changes.mesh_peers or changes.place or any(None in delta for delta in changes.shares):
         return True
@@ -155,7 +155,7 @@ class Rounds:
 
     def attempts(self, now: float) -> Iterator[tuple[PeerPath, list[Kind]]]:
         """Yield what must be sent now, and conclude the rounds that have used up their attempts."""
-        budget = ATTEMPTS_AT_ONCE
+        budget = ATTEMPTS_PER_SECOND_MAX
         while budget and self._schedule and self._schedule[0][0] <= now:
             _, ticket, path = heapq.heappop(self._schedule)
             state = self._rounds.get(path)
@@ -184,7 +184,7 @@ class Rounds:
             state.verdict = None
             del self.faults[path]
         if not state.missing:
-            pause = max(ROUND_SECONDS, 2 * len(self._rounds) / ATTEMPTS_AT_ONCE)
+            pause = max(ROUND_SECONDS, 2 * len(self._rounds) / ATTEMPTS_PER_SECOND_MAX)
             self._begin(path, state.target, Verdict.OPEN, at=now + pause)
         elif state.small_answers > _ANSWERS_FOR_A_VERDICT:
             verdict = Verdict.CHECKSUMS if Kind.OFFLOADED in state.missing else Verdict.ONLY_SMALL

@@ -28,7 +28,7 @@ _BATCH_SIZE = 512
 
 _LOAD_WORD, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 _FILTER = (
-    (_LOAD_WORD, 0, 0, probes.GROUP_AT),
+    (_LOAD_WORD, 0, 0, probes.GROUP_OFFSET),
     (_JUMP_IF_EQUAL, 0, 1, int(probes.GROUP)),
     (_RETURN, 0, 0, _FRAME_BYTES),
     (_RETURN, 0, 0, 0),

@@ -106,7 +106,7 @@ class Links:
         restored = []
         for name in sorted({*default_route_links(), *map(socket.if_indextoname, indexes)}):
             with suppress(FileNotFoundError):  # the link was deleted since
-                restored += sysctls.set_of_link("ipv4", name, forwarding=1)
+                restored += sysctls.set_for_link("ipv4", name, forwarding=1)
         return restored
 
     def restore_port(self, link: Link, bridge: int) -> list[str]:
@@ -227,11 +227,11 @@ def _subnet_route(address: str, prefix_length: int) -> Route:
 def _set_ipv4_sysctls() -> list[str]:
     changed = sysctls.set_sysctls({"ipv4/ip_forward": 1})
     # route_localnet lets the machine itself reach published ports at 127.0.0.1.
-    return changed + sysctls.set_of_link("ipv4", BRIDGE, forwarding=1, route_localnet=1)
+    return changed + sysctls.set_for_link("ipv4", BRIDGE, forwarding=1, route_localnet=1)
 
 
 def _set_ipv6_sysctls() -> list[str]:
-    return sysctls.forward_ipv6() + sysctls.set_of_link("ipv6", BRIDGE, accept_ra=0, disable_ipv6=0)
+    return sysctls.forward_ipv6() + sysctls.set_for_link("ipv6", BRIDGE, accept_ra=0, disable_ipv6=0)
 
 
 def _port_requests(name: str, bridge: int) -> list[Request]:

@@ -44,7 +44,7 @@ def set_sysctls(values: Mapping[str, int]) -> list[str]:
     return changed
 
 
-def set_of_link(version: str, link: str, **values: int) -> list[str]:
+def set_for_link(version: str, link: str, **values: int) -> list[str]:
     """Set the sysctls of one link, and return those that differed; `version` is "ipv4" or "ipv6"."""
     return set_sysctls({f"{version}/conf/{link}/{name}": value for name, value in values.items()})
 

@@ -30,14 +30,14 @@ class BridgeDevice:
         restored = self._ensure_link()
         settings, state = self.network.settings, layout.bridge_state(self.network)
         # route_localnet lets the host reach published ports at 127.0.0.1.
-        restored += sysctls.set_of_link("ipv4", self.name, forwarding=1, route_localnet=1)
+        restored += sysctls.set_for_link("ipv4", self.name, forwarding=1, route_localnet=1)
         if settings.subnet6:
             # The MTU comes first: below 1280 a link has no IPv6 sysctls.
             restored += restore_link(self._rtnl, self.name, state._replace(addresses=(), routes=()))
-            restored += sysctls.forward_ipv6() + sysctls.set_of_link("ipv6", self.name, accept_ra=0, disable_ipv6=0)
+            restored += sysctls.forward_ipv6() + sysctls.set_for_link("ipv6", self.name, accept_ra=0, disable_ipv6=0)
         elif sysctls.has_ipv6(self.name):
             # A container must not become the host's IPv6 router.
-            restored += sysctls.set_of_link("ipv6", self.name, disable_ipv6=1)
+            restored += sysctls.set_for_link("ipv6", self.name, disable_ipv6=1)
         # Addresses first: the kernel appends their routes, but a restored route replaces another link's to the subnet.
         restored += restore_link(self._rtnl, self.name, state._replace(routes=()))
         restored += restore_link(self._rtnl, self.name, state)
@@ -133,7 +133,7 @@ class BridgeDevice:
                 )
                 restored.append(f"veth {network.dns_port}")
             # During a migration the overlay still has the gateway's address, and must not answer ARP for it.
-            restored += ns.run(lambda: sysctls.set_of_link("ipv4", network.dns_link, arp_ignore=8))
+            restored += ns.run(lambda: sysctls.set_for_link("ipv4", network.dns_link, arp_ignore=8))
             restored += restore_link(overlay, network.dns_link, layout.dns_link_state(network))
             if restored:
                 await_carrier((overlay, network.dns_link), (self._rtnl, network.dns_port))

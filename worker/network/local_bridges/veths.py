@@ -76,7 +76,7 @@ class BridgeVeths(VethRepair[BridgePort]):
             inner_rtnl.execute([pair])
             self._rtnl.execute(_port_requests(port, bridge))
             if address6:
-                ns.run(lambda: sysctls.set_of_link("ipv6", name, disable_ipv6=0))
+                ns.run(lambda: sysctls.set_for_link("ipv6", name, disable_ipv6=0))
             index = inner_rtnl.existing_state(name).ifindex
             requests = setup_requests(layout.container_state(port), index, add_route=rtnetlink.put_route)
             inner_rtnl.execute([rtnetlink.route_loopback_addresses(index), *requests])

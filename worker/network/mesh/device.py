@@ -89,13 +89,13 @@ class MeshDevice:
         """Set the device's sysctls, and return those that differed."""
         # Loose rp_filter overrides a strict `all`. Sources are validated against the reply table, so the host needs no
         # route of its own to a client. Clients may also be on this machine, and at 127.0.0.1.
-        changed = sysctls.set_of_link(
+        changed = sysctls.set_for_link(
             "ipv4", MESH, forwarding=1, rp_filter=_LOOSE, src_valid_mark=1, accept_local=1, route_localnet=1
         )
         if config.end.has_ipv6:
             changed += sysctls.forward_ipv6()
         if sysctls.has_ipv6():
-            changed += sysctls.set_of_link("ipv6", MESH, accept_ra=0, disable_ipv6=int(not config.end.has_ipv6))
+            changed += sysctls.set_for_link("ipv6", MESH, accept_ra=0, disable_ipv6=int(not config.end.has_ipv6))
         return changed
 
     def configure(self, config: DeviceConfig) -> None:

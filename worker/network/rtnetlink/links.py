@@ -181,7 +181,7 @@ def del_retired_links() -> Request:
     return _DELLINK, 0, _link() + wire.number(_GROUP, _RETIRED_GROUP)
 
 
-def is_of_retired_link(kind: int, body: bytes) -> bool:
+def concerns_retired_link(kind: int, body: bytes) -> bool:
     """Whether a kernel message is about a retired link. The message may be truncated after the link's name."""
     if kind not in (_NEWLINK, _DELLINK):
         return False

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterable
 
 from pyswarm.worker.network.kernel import netlink
-from pyswarm.worker.network.rtnetlink.links import is_of_retired_link
+from pyswarm.worker.network.rtnetlink.links import concerns_retired_link
 
 LINK_GROUPS = (1,)
 _PEER_GROUPS = (*LINK_GROUPS, 3, 5, 7, 9, 11)
@@ -49,7 +49,7 @@ class Watch:
                 ports.add(0)  # the socket buffer overflowed
             else:
                 _, kind, _, _, port = netlink.HEADER.unpack_from(message)
-                if kind != _RTM_DELNETCONF and not is_of_retired_link(kind, message[netlink.HEADER.size :]):
+                if kind != _RTM_DELNETCONF and not concerns_retired_link(kind, message[netlink.HEADER.size :]):
                     ports.add(port)
 
     def close(self) -> None:

@@ -19,7 +19,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.layers.layer_store import StagedLayer
 from pyswarm.agent_runtime.image.registry import retries, transport
-from pyswarm.agent_runtime.image.registry.pull import LAYERS_AT_ONCE
+from pyswarm.agent_runtime.image.registry.pull import MAX_CONCURRENT_DOWNLOADS
 from pyswarm.agent_runtime.image.registry.transport import uses_plain_http
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
@@ -82,7 +82,7 @@ async def test_a_broken_download_is_resumed(registry: FaultyRegistry, store: Ima
 async def test_a_large_download_may_break_often(
     registry: FaultyRegistry, store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retries, "AMPLE_BYTES", 1)
+    monkeypatch.setattr(retries, "RETRY_RESET_BYTES", 1)
     registry.cut_blobs = 12
 
     assert (await store.pull(registry.reference, ignore)).id == MADE.id
@@ -341,7 +341,7 @@ async def test_a_damaged_archive_that_an_earlier_version_left_is_not_used(
 async def test_slow_layer_unpacking_does_not_exhaust_the_thread_pool(
     store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(LAYERS_AT_ONCE))
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(MAX_CONCURRENT_DOWNLOADS))
     may_go_on, all_extract, extracting = threading.Event(), asyncio.Event(), 0
     monkeypatch.setattr(StagedLayer, "extract", lambda *_: may_go_on.wait(TIMEOUT_SECONDS))
     monkeypatch.setattr(StagedLayer, "commit", lambda *_: None)
@@ -349,10 +349,10 @@ async def test_slow_layer_unpacking_does_not_exhaust_the_thread_pool(
     def note(step: pb.PullProgress) -> None:
         nonlocal extracting
         extracting += step.status == "Extracting"
-        if extracting == LAYERS_AT_ONCE:
+        if extracting == MAX_CONCURRENT_DOWNLOADS:
             all_extract.set()
 
-    image = make_image(*(layer_tar(entry(f"of-{layer}")) for layer in range(LAYERS_AT_ONCE)))
+    image = make_image(*(layer_tar(entry(f"of-{layer}")) for layer in range(MAX_CONCURRENT_DOWNLOADS)))
     async with faulty_registry(image) as registry, asyncio.TaskGroup() as tasks:
         tasks.create_task(store.pull(registry.reference, note))
         try:

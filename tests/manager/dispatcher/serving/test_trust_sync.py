@@ -21,9 +21,9 @@ from pyswarm.manager.dispatcher.trust_reports import (
     TURNS_PER_SECOND,
     TrustReport,
     Turns,
+    expected_trust_report,
     is_report_due,
     stored_report,
-    wanted_report,
 )
 from pyswarm.proto.errors import ResourceExhausted, Unavailable
 from pyswarm.proto.model.objects import Node, RootCA
@@ -138,7 +138,7 @@ async def test_each_phase_takes_one_step_and_is_reported_once_it_is_in_use():
         for phase in (*PHASES, ROOTS.after):
             agent.steps.clear()
             await enter(agent.leader, phase)
-            assert agent.report == wanted_report(phase)
+            assert agent.report == expected_trust_report(phase)
             assert agent.disk.root.decode() == phase.bundle_pem
             taken.append(" ".join(agent.steps))
         assert taken == ["sync install sync", "sync renew reconnect sync", "sync install reconnect sync", ""]
@@ -151,7 +151,7 @@ async def test_an_agent_that_is_killed_after_any_step_completes_the_rotation(ste
         agent.stop_after_steps = step
         for phase in PHASES:
             await enter(agent.leader, phase)
-            assert agent.report == wanted_report(phase)
+            assert agent.report == expected_trust_report(phase)
         assert len(agent.steps) >= step
         assert agent.steps.count("renew") == 1
 
@@ -190,7 +190,7 @@ async def test_nothing_is_reported_while_the_bundle_cannot_be_written():
         assert agent.node.trust is None
         agent.is_disk_full = False
         await time_passes(SETTLE_SECONDS)
-        assert agent.report == wanted_report(ROOTS.trust)
+        assert agent.report == expected_trust_report(ROOTS.trust)
 
 
 @on_a_virtual_clock
@@ -205,7 +205,7 @@ async def test_a_restarted_rotation_does_not_count_on_a_root_that_was_dropped_af
         assert is_report_due(agent.leader.store.view, "n1", Role.WORKER)
         start()
         await time_passes(SETTLE_SECONDS)
-        assert agent.report == wanted_report(ROOTS.trust)
+        assert agent.report == expected_trust_report(ROOTS.trust)
 
 
 @on_a_virtual_clock
@@ -242,7 +242,7 @@ async def test_agents_that_ask_all_at_once_renew_in_turns():
         await leader.lead()
         agents = [Agent(leader, node_id) for node_id in node_ids]
         await time_passes(SETTLE_SECONDS)
-        assert {agent.report for agent in agents} == {wanted_report(ROOTS.reissue)}
+        assert {agent.report for agent in agents} == {expected_trust_report(ROOTS.reissue)}
         gaps = [later - earlier for earlier, later in pairwise(sorted(agent.renewed_at for agent in agents))]
         assert min(gaps) == pytest.approx(1 / TURNS_PER_SECOND, rel=0.1)
 

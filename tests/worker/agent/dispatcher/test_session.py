@@ -346,7 +346,7 @@ async def test_a_task_with_fields_from_a_newer_manager_is_rejected_without_endin
     assert world.dispatcher.sessions == 2
 
 
-async def test_each_session_begins_with_the_status_of_every_task(world: SessionHarness):  # swarm mistake 48
+async def test_each_session_begins_with_the_status_of_every_task(world: SessionHarness):  # swarm-pitfalls.md, 48
     world.dispatcher.scripts[1].put_nowait(complete("t1", "t2"))
     await world.until_reported("t1", TaskState.RUNNING)
     await world.until_reported("t2", TaskState.RUNNING)

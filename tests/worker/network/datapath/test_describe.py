@@ -11,7 +11,7 @@ from lib.network.peer_nodes import Node, nodes_on_a_switch
 
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.datapath import describe, keys
-from pyswarm.worker.network.datapath.describe import data_path_of
+from pyswarm.worker.network.datapath.describe import detect_data_path
 from pyswarm.worker.network.kernel.routes import ROUTED_MAX, Route, foreign_networks
 
 
@@ -48,13 +48,13 @@ def node(paths: NodePaths) -> Iterator[Node]:
 def test_a_node_reports_its_data_path_address_and_mtu(
     node: Node, paths: NodePaths, address: str, towards: str, found: str, mtu: int
 ):
-    described = node.run(lambda: data_path_of(paths, address=address, towards=towards))
+    described = node.run(lambda: detect_data_path(paths, address=address, towards=towards))
     assert (described.address, described.mtu) == (found, mtu)
 
 
 @pytest.mark.kernel
 def test_a_node_reports_which_networks_it_has_routes_to_so_that_no_subnet_hides_them(node: Node, paths: NodePaths):
-    assert node.run(lambda: data_path_of(paths, address="", towards="")).routed == ("10.0.16.0/20", "10.9.0.0/24")
+    assert node.run(lambda: detect_data_path(paths, address="", towards="")).routed == ("10.0.16.0/20", "10.9.0.0/24")
 
 
 def test_of_too_many_routes_the_widest_are_reported():
@@ -67,7 +67,7 @@ def test_of_too_many_routes_the_widest_are_reported():
 @pytest.mark.kernel
 def test_probing_the_kernel_leaves_nothing_behind(node: Node, tmp_path: Path):
     before = node.ip("link"), node.nft("list ruleset")
-    described = node.run(lambda: data_path_of(NodePaths(tmp_path), address="", towards=""))
+    described = node.run(lambda: detect_data_path(NodePaths(tmp_path), address="", towards=""))
     assert (described.has_overlay, described.lacks) == (True, "")
     assert (node.ip("link"), node.nft("list ruleset")) == before
     assert list(NodePaths(tmp_path).run.iterdir()) == []
@@ -79,7 +79,7 @@ def test_a_kernel_without_vxlan_is_described_as_such(node: Node, tmp_path: Path,
         raise OSError(errno.EOPNOTSUPP, "Unknown device type")
 
     monkeypatch.setattr(describe, "_make_tunnel", refuse)
-    described = node.run(lambda: data_path_of(NodePaths(tmp_path), address="10.9.0.1", towards=""))
+    described = node.run(lambda: detect_data_path(NodePaths(tmp_path), address="10.9.0.1", towards=""))
     assert (described.has_overlay, described.has_mesh, described.public_key) == (False, False, "")
     assert described.lacks == "the kernel has no VXLAN"
 

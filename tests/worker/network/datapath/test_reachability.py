@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyswarm.worker.network.datapath.findings import isolation_of
+from pyswarm.worker.network.datapath.findings import isolation_problems
 from pyswarm.worker.network.datapath.reachability import Reachability
 from pyswarm.worker.network.datapath.rounds import PeerPath, Tunnel
 
@@ -60,4 +60,4 @@ ENCRYPTED = [PeerPath(Tunnel.ENCRYPTED, number) for number in (2, 3)]
 def test_a_node_is_isolated_when_it_reaches_none_of_several_peers(
     probed: list[PeerPath], silent: list[PeerPath], ports: list[str]
 ) -> None:
-    assert [problem.what.split()[-1] for problem in isolation_of(probed, silent, port=4789)] == ports
+    assert [problem.what.split()[-1] for problem in isolation_problems(probed, silent, port=4789)] == ports

@@ -15,13 +15,13 @@ from pyswarm.worker.network.datapath import probes
 from pyswarm.worker.network.datapath.findings import Fault, problems_of
 from pyswarm.worker.network.datapath.probes import Kind, Probe
 from pyswarm.worker.network.datapath.rounds import (
-    ATTEMPTS_AT_ONCE,
+    ATTEMPTS_PER_SECOND_MAX,
     PeerPath,
     Rounds,
     Target,
     Tunnel,
     Verdict,
-    changes_paths,
+    affects_paths,
     paths_of,
 )
 from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
@@ -92,7 +92,7 @@ def test_a_peer_with_a_new_address_starts_without_faults():
 
 def test_thousands_of_peers_are_all_probed_and_no_second_has_more_than_its_share():
     tried = play(rounds_of(*range(2, 3002)), range(100), lambda _: set(Kind))
-    assert max(Counter(now for now, _ in tried).values()) == ATTEMPTS_AT_ONCE
+    assert max(Counter(now for now, _ in tried).values()) == ATTEMPTS_PER_SECOND_MAX
     assert len({path for _, path in tried}) == 3000
 
 
@@ -115,7 +115,7 @@ def test_a_peer_that_joins_another_network_adds_a_path():
     views, _ = apply_updates(Views(), [full_update(1, peer(2)), NetworkUpdate(networks=(secret,))])
     joins = NetworkViewUpdate("secret", endpoints=(Endpoint("10.0.32.2", 2),), peers=(peer(2),))
     views, changes = apply_updates(views, [NetworkUpdate(networks=(joins,))])
-    assert changes_paths(changes)
+    assert affects_paths(changes)
     assert set(paths_of(views, OWN)) == {PATH, PeerPath(Tunnel.ENCRYPTED, 2)}
 
 

@@ -16,7 +16,7 @@ from pyswarm.proto.model.network_views import LocalNodeInfo, Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.datapath import keys
-from pyswarm.worker.network.datapath.describe import data_path_of
+from pyswarm.worker.network.datapath.describe import detect_data_path
 from pyswarm.worker.network.datapath.guard import Guard
 from pyswarm.worker.network.datapath.wireguard import DEVICE, WireGuard
 from pyswarm.worker.network.kernel import namespaces
@@ -67,7 +67,7 @@ class WireGuardNode:
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
     folder = tmp_path_factory.mktemp("wireguard")
     with nodes_on_a_switch(folder, 2) as made:
-        if not made[1].run(lambda: data_path_of(NodePaths(folder), address="", towards="")).public_key:
+        if not made[1].run(lambda: detect_data_path(NodePaths(folder), address="", towards="")).public_key:
             pytest.skip("the kernel lacks WireGuard")
         yield made
 
