@@ -34,9 +34,10 @@ _NetworkUses = dict[str, NetworkReference]
 
 
 class ServiceNetworks(Struct, frozen=True):
-    """`of_service` is keyed by service. `external` has the position of each network that must already exist.
+    """The networks of a stack file, and the networks that each service is attached to.
 
-    `is_implied`: the file has no `networks`, so it can be deployed without any.
+    `of_service` is keyed by service name. `external` has the file position of each network that must already exist.
+    `is_implied` is true if the file has no `networks` key, so that it can also be deployed without networks.
     """
 
     of_service: Mapping[str, tuple[NetworkReference, ...]]
@@ -44,7 +45,7 @@ class ServiceNetworks(Struct, frozen=True):
     external: Mapping[str, FilePosition]
     is_implied: bool
     on_default: frozenset[str]
-    """The services that are on the default network because they name none."""
+    """The services that are on the default network because they do not list any networks."""
     expected: tuple[NetworkSpec, ...]
     """The external networks that the file declares as internal or encrypted."""
 

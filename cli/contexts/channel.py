@@ -101,7 +101,7 @@ class FailoverChannel:
     async def open_stream(
         self, method: str, open_on: Callable[[Any], AbstractAsyncContextManager[T]]
     ) -> AsyncIterator[T]:
-        """Enter `open_on(channel)` with one manager's channel. Unlike `stream_stream`, fail over until it works."""
+        """Open a stream by entering `open_on(channel)`. Unlike `stream_stream`, try other managers if that fails."""
         attempts = _Attempts(method, self._context)
         while True:
             async with self._connection(attempts) as connection, AsyncExitStack() as stack:

@@ -129,7 +129,7 @@ class Connector:
             await certify(self._dialer, self.context)
         except SwarmError as error:
             if is_refused or isinstance(error, Unreachable):
-                return False  # the first failure explains more
+                return False  # the original error is more informative
             raise
         return True
 

@@ -55,7 +55,7 @@ def parse_credentials(text: str, *, source: str) -> Credentials:
         credentials = msgspec.json.decode(_unpack(line.removeprefix(PREFIX)), type=Credentials)
         check_pem(credentials)
     except (ValueError, zlib.error, msgspec.DecodeError):
-        # Without the cause, whose text could quote the key.
+        # Omit the original exception, whose text could contain the key.
         raise InvalidArgument(f"{source} is damaged: it was probably not copied completely", remedy=_REMEDY) from None
     return credentials
 

@@ -46,7 +46,7 @@ class ContextConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Learned(msgspec.Struct, frozen=True, kw_only=True):
-    """What the managers last reported. `preferred` is the address that answered."""
+    """The data that the managers last reported. `preferred` is the address of the last manager that answered."""
 
     roots_pem: str = ""
     certificate_pem: str = ""
@@ -58,7 +58,7 @@ class Learned(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Context:
-    """A loaded context. What it learns is kept in memory, and on disk where that is possible."""
+    """A loaded context. Updates from the managers are cached in memory, and on disk if possible."""
 
     def __init__(self, selected: SelectedContext, config: ContextConfig) -> None:
         self.selected = selected
@@ -115,7 +115,7 @@ def load_context(selected: SelectedContext) -> Context:
         check_pem(config.credentials)
         return Context(selected, config)
     except (ValueError, msgspec.DecodeError, InvalidArgument):
-        # Without the cause, whose text could quote the key.
+        # Omit the original exception, whose text could contain the key.
         raise FailedPrecondition(
             f"{file} is damaged, or was written by a newer version of pyswarm",
             remedy=f"Run `pyswarm context rm {selected.name}`, and create the context again with a new invitation.",
@@ -127,7 +127,7 @@ def create_context(name: str, config: ContextConfig) -> Context:
     check_name_is_free(name)
     directory = directory_of(name)
     _make_private_directory(directory.parent)
-    staging = _temporary_beside(directory)
+    staging = _temporary_path(directory)
     staging.mkdir(mode=0o700)
     try:
         _write(staging / _CONFIG_FILE, msgspec.json.encode(config), Sync.FULL)
@@ -151,7 +151,7 @@ def replace_context(old: Context, config: ContextConfig, learned: Learned) -> No
 def remove_context(name: str) -> None:
     """Remove a context, even a damaged one. Raises NotFound, OSError."""
     directory = directory_of(name)
-    removed = _temporary_beside(directory)
+    removed = _temporary_path(directory)
     try:
         directory.rename(removed)
     except FileNotFoundError:
@@ -211,7 +211,7 @@ def _is_name(name: str) -> bool:
 
 
 def _read_learned(file: Path) -> Learned:
-    """A missing or damaged file only means that everything is learned again."""
+    """Read the cache. If it is missing or damaged, the data is fetched from the managers again."""
     try:
         return msgspec.json.decode(file.read_bytes(), type=Learned)
     except (OSError, ValueError, msgspec.DecodeError):
@@ -219,7 +219,7 @@ def _read_learned(file: Path) -> Learned:
 
 
 def _write(path: Path, content: bytes, sync: Sync) -> None:
-    with open_atomic(path, sync=sync, mode=0o600, temporary=_temporary_beside(path)) as file:
+    with open_atomic(path, sync=sync, mode=0o600, temporary=_temporary_path(path)) as file:
         file.write(content)
 
 
@@ -228,5 +228,5 @@ def _make_private_directory(directory: Path) -> None:
     directory.mkdir(mode=0o700, exist_ok=True)
 
 
-def _temporary_beside(path: Path) -> Path:
+def _temporary_path(path: Path) -> Path:
     return path.with_name(f".{path.name}-{os.urandom(6).hex()}")

@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class ClusterState(Struct, frozen=True):
-    """The fields are those of `ClusterView`, as they were at the managers' `version`."""
+    """The cluster at the store version `version`. See `ClusterView` for the other fields."""
 
     version: int = 0
     nodes: Mapping[str, Node] = {}

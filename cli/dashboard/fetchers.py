@@ -33,7 +33,7 @@ from pyswarm.proto.v1 import audit_pb2, control_pb2, logs_pb2, overview_pb2, usa
 
 AUDIT_SECONDS: Final = 7 * 86400.0
 _UNCHANGED_SECONDS: Final = 30.0
-"""A result that is fetched after each change of the cluster is also fetched this often without a change."""
+"""Results that are refreshed after each cluster change are also refreshed at this interval when nothing changes."""
 _WHY_SECONDS: Final = 1.0
 _RAFT_SECONDS: Final = 2.0
 _LIST_SECONDS: Final = 5.0

@@ -1,4 +1,4 @@
-"""Run the dashboard from a terminal: print its URL, open a browser, and print another URL for each Enter."""
+"""Run the dashboard from a terminal: print its URL, open a browser, and print a new URL when Enter is pressed."""
 
 import asyncio
 import errno
@@ -49,7 +49,7 @@ def describe(viewer: Viewer) -> str:
 
 
 def ssh_forward(environment: Mapping[str, str], port: int) -> str:
-    """Return the command that forwards the port from the other end of this ssh session; "" outside one."""
+    """Return the ssh command that forwards the port to the user's machine, or "" if this is not an ssh session."""
     connection = environment.get("SSH_CONNECTION", "").split()
     if len(connection) != 4:
         return ""

@@ -1,4 +1,4 @@
-"""The JSON messages of a tab's WebSocket, after the token (pure). static/dashboard.js is the other side."""
+"""The JSON messages that an authenticated tab exchanges with the server (pure). The client is static/dashboard.js."""
 
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Final

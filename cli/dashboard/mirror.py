@@ -50,12 +50,15 @@ def is_refusal(error: SwarmError) -> bool:
 
 
 def _retry_seconds(error: SwarmError, earlier_refusals: int) -> float:
-    """The first refusal is retried soon: it may only mean that the user's role has changed."""
+    """Return the retry delay. The first refusal is retried soon, because the user's role may just have changed."""
     return Backoff(RETRY_SECONDS, REFUSED_RETRY_SECONDS).delay_seconds(earlier_refusals if is_refusal(error) else 0, 1)
 
 
 class Mirror:
-    """`committed` is notified when the cluster has changed, and `on_change` is called when any attribute changes."""
+    """A local copy of the cluster's nodes and services.
+
+    `committed` is notified when the cluster has changed, and `on_change` is called when any attribute changes.
+    """
 
     def __init__(
         self, client: ControlClient, identify: Callable[[], Awaitable[Viewer]], on_change: Callable[[], None]

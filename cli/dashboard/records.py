@@ -66,12 +66,12 @@ class TaskCounts(Struct, frozen=True):
     """The running tasks of a service that have its current spec version."""
     not_serving: int = 0
     port_problem: str = ""
-    """How many running tasks of a service do not serve a port, and why."""
+    """The reason why `not_serving` of the service's running tasks do not accept connections on a port."""
     restarts: Restarts | None = None
 
 
 class Result(Struct, Generic[T], frozen=True):
-    """Without a value or an error, the query is loading. With both, the value is the last one that could be fetched."""
+    """A query's result. If neither field is set, it is still loading. If both are set, `value` is the last good one."""
 
     value: T | None = None
     error: str = ""

@@ -23,7 +23,7 @@ _PING_SECONDS: Final = 30.0
 _CLOSE_SECONDS: Final = 1.0
 
 _LOOPBACK_HOST: Final = re.compile(r"(?:127\.0\.0\.1|localhost|\[::1\])(?::[0-9]{1,5})?")
-"""Any port, because `ssh -L` may forward another one."""
+"""Any port is accepted, because `ssh -L` may forward a different local port."""
 
 _CONTENT_TYPES: Final = {
     ".css": "text/css",
@@ -32,7 +32,7 @@ _CONTENT_TYPES: Final = {
     ".mjs": "text/javascript",
     ".svg": "image/svg+xml",
 }
-"""Not from `mimetypes`, which reads them from the registry on Windows, where `.js` may be text/plain."""
+"""`mimetypes` is not used, because on Windows it reads the registry, where `.js` may be text/plain."""
 
 _HEADERS: Final = {
     "Cache-Control": "no-store",

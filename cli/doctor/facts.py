@@ -48,7 +48,11 @@ class Pool(NamedTuple):
 
 
 class AppArmorFacts(NamedTuple):
-    """`obstacle`: why containers do not get the default profile. `has_host_profiles`: other profiles are loaded."""
+    """The state of AppArmor on this machine.
+
+    `obstacle` is the reason why containers do not get the default profile. `has_host_profiles` is true if other
+    profiles are loaded.
+    """
 
     obstacle: Problem | None
     has_host_profiles: bool
@@ -64,7 +68,11 @@ class Chain(NamedTuple):
 
 
 class Machine(Struct, frozen=True, kw_only=True):
-    """`features`: kernel features by module name. `programs`: running processes. `*_ports`: ports in use."""
+    """Facts about this machine.
+
+    `features` has the kernel features by module name, and `programs` the names of running processes. `tcp_ports` and
+    `udp_ports` are the ports in use.
+    """
 
     is_root: bool
     hostname: str
@@ -94,10 +102,11 @@ class Reply(Enum):
 
 
 class ManagerProbe(Struct, frozen=True, kw_only=True):
-    """Connectivity from this machine to one manager, whose API is at `port`. No `address`: its name did not resolve.
+    """Connectivity from this machine to one manager, whose API is at `port`.
 
-    `full_*` are results for packets of `mtu` bytes, tried only if small packets pass. `ahead_seconds` is a lower bound
-    on how far this machine's clock is ahead of the manager's (negative: behind).
+    `address` is empty if the name did not resolve. The `full_*` fields are the results for packets of `mtu` bytes,
+    which are sent only if small packets arrive. `ahead_seconds` is a lower bound on how far this machine's clock is
+    ahead of the manager's; it is negative if the clock is behind.
     """
 
     name: str
@@ -122,6 +131,7 @@ class StoredNodeStatus(Struct, frozen=True, kw_only=True):
     data_path_port: int
     problems: tuple[Problem, ...] = ()
     lacks: str = ""
+    """The kernel features that this node is missing for overlay networks."""
     conditions: tuple[NodeCondition, ...] = ()
 
 
@@ -157,7 +167,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     routes: RouteOverview = RouteOverview()
     """On a manager: the cluster's routes and their certificates."""
     port_problems: tuple[tuple[str, str], ...] = ()
-    """On a manager: each service that does not serve a port, and why, with the remedy on a second line."""
+    """On a manager: (service name, problem) for each unserved port. The problem's second line is the remedy."""
     pool: Pool = Pool()
     apparmor: AppArmorFacts | None = None
     """None if AppArmor is off, or the node uses Docker Engine."""

@@ -26,8 +26,8 @@ FEATURES: dict[str, tuple[Level, str]] = {
 """The severity and the consequence of each missing feature."""
 
 _PACKAGES = {"libnftables.so.1": "libnftables1", "libseccomp.so.2": "libseccomp2"}
-_NO_UPPER_LAYER = ("overlay", "nfs", "nfs4", "cifs", "smb3", "vfat", "9p")
-"""Overlayfs cannot write a container's changes to these."""
+_UNSUPPORTED_FILE_SYSTEMS = ("overlay", "nfs", "nfs4", "cifs", "smb3", "vfat", "9p")
+"""Overlayfs cannot use these file systems for a container's writable layer."""
 _TIME_DAEMONS = frozenset({"chronyd", "systemd-timesyn", "ntpd", "ntpd-rs", "ntp-daemon", "openntpd", "phc2sys"})
 """Process names as the kernel reports them: at most 15 characters."""
 
@@ -51,7 +51,7 @@ def machine_findings(facts: Facts) -> Iterator[Finding]:
         (Finding("firewall", "ok", "no nftables chain drops by default"), _firewalls(facts)),
     )
     if facts.node.engine_address:
-        # The others concern pyswarm's own runtime and networks.
+        # The other checks apply only to pyswarm's own runtime and networks.
         checks = (check for check in checks if check[0].check in ("disk", "names"))
     for ok_finding, problems in checks:
         yield from list(problems) or [ok_finding]
@@ -107,7 +107,7 @@ def _disk(disk: Disk, facts: Facts) -> Iterator[Finding]:
     elif holds_images and disk.free_inodes is not None and disk.free_inodes < SCARCE_INODES:
         yield Finding("disk", "warning", f"{disk.free_inodes} inodes are left at {disk.path}", DISK_FULL_REMEDY)
     remedy = f"Mount a local disk with ext4, xfs or btrfs at {disk.path}."
-    if holds_images and disk.kind in _NO_UPPER_LAYER:
+    if holds_images and disk.kind in _UNSUPPORTED_FILE_SYSTEMS:
         yield Finding("disk", "error", f"{disk.path} is on {disk.kind}, where containers cannot write", remedy)
     if holds_images and disk.kind == "tmpfs":
         yield Finding("disk", "warning", f"{disk.path} is on tmpfs: keys and volumes are lost on reboot", remedy)

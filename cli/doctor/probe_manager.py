@@ -25,7 +25,7 @@ from pyswarm.proto.paths import LAYERS_PORT, RAFT_PORT
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 RESPONSE_TIMEOUT_SECONDS = 3.5
-"""By then TCP has sent three SYNs, and a "no route" error, which takes three seconds, has arrived."""
+"""Long enough for TCP to send three SYNs, and for a "no route" error, which takes three seconds, to arrive."""
 LOOKUP_TIMEOUT_SECONDS = 6.0
 """A resolver tries its second server after five seconds."""
 
@@ -78,7 +78,7 @@ async def _resolve(name: str) -> str:
         except (OSError, UnicodeError):
             resolved.set_result("")
 
-    # Not an asyncio executor thread: the command could not exit while the resolver hangs.
+    # Use a daemon thread: with asyncio's executor, a hanging resolver would keep the command from exiting.
     threading.Thread(target=look_up, daemon=True).start()
     try:
         return await asyncio.wait_for(asyncio.wrap_future(resolved), LOOKUP_TIMEOUT_SECONDS)
@@ -175,7 +175,7 @@ async def _certificate(result: ManagerProbe, *, padding_bytes: int) -> bytes | N
 
 
 async def _ahead_seconds(result: ManagerProbe, certificate_der: bytes) -> float | None:
-    """The manager read its clock at some point during the call, so only a time outside the call counts as skew."""
+    """Measure the clock skew. A manager timestamp between the start and the end of the call counts as no skew."""
     host = f"[{result.address}]" if ":" in result.address else result.address
     anchor = pinned_root_credentials(ssl.DER_cert_to_PEM_cert(certificate_der).encode())
     try:

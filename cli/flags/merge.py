@@ -31,7 +31,7 @@ def merged(
 def merged_versions(
     values: Sequence[T], added: Sequence[T], removed: Iterable[str], name_of: Callable[[T], str]
 ) -> tuple[T, ...]:
-    """Like `merged`, for secrets and configs: `key` also matches its current version, such as `key.2`."""
+    """Like `merged`, for secrets and configs: a name such as `key` also matches its current version, `key.2`."""
     existing = {name_of(value) for value in values}
     requested = {*removed, *(name_of(value) for value in added)}
     versions = {name for name in existing if (base := version_of(name)) in requested and base not in existing}

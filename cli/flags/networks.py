@@ -1,4 +1,7 @@
-"""Parse the flags of `network create`, and `--network` of services (pure). common/validation/network.py validates."""
+"""Parse the flags of `network create`, and `--network` of services (pure).
+
+Validation is in common/validation/network.py.
+"""
 
 import csv
 from collections.abc import Iterable, Mapping, Sequence

@@ -16,7 +16,9 @@ _ROUTE_TARGET = re.compile(r":[0-9]{1,5}/https?$", re.IGNORECASE)
 
 
 def with_published(endpoint: EndpointSpec, *, added: Sequence[str], removed: Sequence[str] = ()) -> EndpointSpec:
-    """An added port replaces any with the same published port; an added route, any with the same host and path."""
+    """Apply the changes. A new port replaces one with the same published port, and a new route replaces one with the
+    same host and path.
+    """
     removed_keys = set(map(removal_key, removed))
     ports = [port for port in endpoint.ports if ((port.target_port, port.protocol),) not in removed_keys]
     routes = [route for route in endpoint.routes if route_key(route) not in removed_keys]

@@ -159,8 +159,8 @@ def changed_spec(
         ),
     )
     changed = _with_values(changed, flags)
-    # Drop a default start-first once it no longer applies, as when a volume is added. A stored stop-first may have been
-    # the user's choice, so it stays.
+    # If start-first was the default order and no longer is, for example because a volume was added, reset the order. A
+    # stored stop-first is kept, because the user may have chosen it.
     defaults = default_update_order(spec), default_update_order(changed)
     has_lost_default = changed.endpoint_spec.routes and defaults == (UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST)
     return _with_default_order(changed, flags) if has_lost_default else changed
@@ -190,7 +190,7 @@ def _new_mode(flags: Flags) -> ServiceMode:
 
 
 def _with_autoscale(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
-    """Apply `--autoscale`, which changes only the settings that it names, or `--no-autoscale`."""
+    """Apply `--autoscale` or `--no-autoscale`. Settings that `--autoscale` does not mention are unchanged."""
     text = flags.get("autoscale")
     if text is not None and flags.get("no_autoscale"):
         raise InvalidArgument("--autoscale cannot be combined with --no-autoscale", remedy="Give one of them.")

@@ -3,7 +3,7 @@
 from pyswarm.common.docker_api.times import parse_time_or_age
 
 _EARLIEST = 1.0
-"""The value of `--since 0`, because a bound of 0 means no bound."""
+"""The timestamp used for `--since 0`, because 0 itself means that there is no bound."""
 
 
 def parse_since(text: str, *, now: float) -> float:

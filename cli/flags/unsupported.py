@@ -1,6 +1,6 @@
-"""Docker options that pyswarm does not support. They are rejected with an alternative.
+"""Docker options that pyswarm does not support. Using one is an error that suggests an alternative.
 
-Ignoring one would leave a service that does not match the request.
+Silently ignoring such an option would create a service that differs from what the user asked for.
 """
 
 from typing import Any

@@ -19,6 +19,6 @@ def with_default_order(spec: ServiceSpec, *, for_update: bool, for_rollback: boo
 
 
 def default_update_order(spec: ServiceSpec) -> UpdateOrder:
-    """Docker's stop-first, unless that would interrupt a route whose tasks share no data and no identity."""
+    """Return start-first for a service with routes whose tasks can safely overlap, and otherwise stop-first."""
     can_overlap = not (spec.stable_slots or spec.mode.is_job or has_writable_mount(spec.task_template))
     return UpdateOrder.START_FIRST if spec.endpoint_spec.routes and can_overlap else UpdateOrder.STOP_FIRST

@@ -44,7 +44,7 @@ def parse_list(values: Sequence[str]) -> tuple[str, ...]:
 
 
 def parse_stacks(values: Sequence[str]) -> tuple[str, ...]:
-    """Like `parse_list`, but "" is an error: a variable that is not set must not grant the whole cluster."""
+    """Like `parse_list`, but "" is an error, so that an unset shell variable cannot grant access to all stacks."""
     stacks = parse_list(values)
     if values and not stacks:
         raise InvalidArgument("--stack is empty", remedy="Give a stack's name, or a prefix such as 'review-*'.")

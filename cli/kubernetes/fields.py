@@ -13,9 +13,9 @@ from functools import cached_property
 class Fields:
     """All fields of one type. A field that is in none of the four groups is refused as unknown.
 
-    `type_name` is the type's name in Kubernetes' API reference. `supported` says what each field becomes; `warned` says
-    why it is ignored, as a clause in lower case; `refused` gives the remedy, as a sentence. A warned or refused field
-    counts as absent if it has one of its `defaults`. `meaningful_if_empty` fields count as present even as `{}`.
+    `type_name` is the type's name in the Kubernetes API reference. `supported` maps each field to its translation,
+    `warned` to the reason why it is ignored (a lower-case clause), and `refused` to a remedy (a sentence). A warned or
+    refused field is accepted if its value is in `defaults`. `meaningful_if_empty` fields are checked even if `{}`.
     """
 
     type_name: str

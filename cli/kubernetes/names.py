@@ -8,12 +8,12 @@ _NOT_IN_SERVICE_NAME = re.compile(r"[^a-zA-Z0-9_-]")
 
 
 def fitted(name: str, characters_max: int, *, identity: str = "") -> str:
-    """Return `name` if it is short enough, or else its beginning and a hash of `identity` or the name."""
+    """Return `name` if it is short enough. Otherwise truncate it and append a hash of `identity` (default: `name`)."""
     return name if len(name) <= characters_max else hashed(name, characters_max, identity=identity or name)
 
 
 def hashed(name: str, characters_max: int, *, identity: str) -> str:
-    """Return as much of `name` as fits, in the characters of a service name, and a hash of `identity`."""
+    """Truncate `name`, replace characters that are invalid in a service name, and append a hash of `identity`."""
     digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()[:_HASH_CHARACTERS]
     prefix = _NOT_IN_SERVICE_NAME.sub("-", name)[: max(characters_max - _HASH_CHARACTERS - 1, 0)].strip("-_")
     return f"{prefix}-{digest}" if prefix else digest

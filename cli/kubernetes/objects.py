@@ -22,7 +22,7 @@ _NAME = re.compile(r"[a-z0-9]|[a-z0-9][a-z0-9.-]{0,251}[a-z0-9]")
 _LABEL = re.compile(r"[a-z0-9]|[a-z0-9][a-z0-9-]{0,61}[a-z0-9]")
 _SKIP = re.compile(r"[A-Za-z0-9]+|[A-Za-z0-9]+/[^/\s]+")
 _ACCESS_KINDS = frozenset({"Role", "ClusterRole", "RoleBinding", "ClusterRoleBinding", "ServiceAccount", "Namespace"})
-"""Charts put these into other namespaces, give them names with colons, and repeat them."""
+"""These kinds are checked leniently: Helm charts put them in other namespaces, repeat them, and use `:` in names."""
 _BUILT_IN_GROUPS = frozenset(version.rpartition("/")[0] for kind in KINDS.values() for version in kind.versions)
 _HELM_PULL_KEYS = {"Pulled", "Digest"}
 """`helm template oci://...` prints these two lines before the manifests."""
@@ -46,7 +46,7 @@ class Manifest:
 
     @property
     def hooks(self) -> frozenset[str]:
-        """The events for which Helm creates the object; none for an ordinary one."""
+        """The Helm hook events that create this object. Empty if it is not a hook."""
         return frozenset(self.annotations.get(HOOK_ANNOTATION, "").replace(",", " ").split())
 
     @property

@@ -13,7 +13,7 @@ STORAGE_PLUGINS = (
     "gcePersistentDisk", "glusterfs", "iscsi", "photonPersistentDisk", "portworxVolume", "quobyte", "rbd", "scaleIO",
     "storageos", "vsphereVolume",
 )  # fmt: skip
-"""Sources that both a pod's volume and a PersistentVolume can have, and that are refused in both."""
+"""Storage plugins that are not supported, either in a pod's volume or in a PersistentVolume."""
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,7 @@ class KeyValues:
 
 @dataclass(frozen=True)
 class Payload:
-    """The entry `source` under the stack file's top-level `section`."""
+    """A reference to a config or secret: `source` is its key in the stack file's top-level `section`."""
 
     section: Literal["configs", "secrets"]
     source: str
@@ -76,11 +76,11 @@ class Sources(Protocol):
 
 @dataclass(frozen=True)
 class PodContext:
-    """`kind` and `name` are the workload's, `service` is its key under `services:`, and `labels` are its pods'.
+    """The context of a pod template. `kind`, `name` and `service` (the key under `services:`) identify its workload.
 
-    `hostname` is the pod's name, with placeholders. `subdomain` is a StatefulSet's Service, or "". `claim_templates`
-    are the names of a StatefulSet's claim templates, which replace pod volumes of the same name. `service_variables`
-    are those that Kubernetes sets for each Service, such as NAME_SERVICE_HOST.
+    `labels` are the pod labels, and `hostname` is the pod's name, with placeholders. `subdomain` is a StatefulSet's
+    Service, or "". `claim_templates` names a StatefulSet's claim templates, which replace pod volumes of the same name.
+    `service_variables` are the variables that Kubernetes sets for each Service, such as NAME_SERVICE_HOST.
     """
 
     stack: str
@@ -114,9 +114,9 @@ class ContainerPort:
 class Pod:
     """`service` has the keys of the stack file's service, and `deploy` has `resources` and `placement`.
 
-    The workload adds the template's labels to `labels`, and `networks` or `network_mode`, `ports`, `depends_on` and the
-    rest of `deploy`. It also reads the PodSpec's `restartPolicy`, `activeDeadlineSeconds`, `serviceAccountName` and
-    `serviceAccount`, and gives `hostname` and `subdomain` their DNS name.
+    The caller adds the template's labels, `networks` or `network_mode`, `ports`, `depends_on` and the rest of `deploy`.
+    It also handles the PodSpec's `restartPolicy`, `activeDeadlineSeconds`, `serviceAccountName` and `serviceAccount`,
+    and adds the DNS name for `hostname` and `subdomain`.
     """
 
     service: Mapping[str, Value]

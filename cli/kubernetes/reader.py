@@ -29,7 +29,7 @@ _QUANTITY_MAX = 2**63 - 1
 
 
 class Reader:
-    """One mapping of an object. `subject` names the object, and `path` leads from it to the mapping."""
+    """Reads one mapping in an object. `subject` names the object, and `path` is the mapping's path within it."""
 
     __slots__ = ("location", "path", "report", "subject", "table")
 
@@ -70,13 +70,13 @@ class Reader:
         return self.table.keys.get(key, self.location)
 
     def error(self, key: str, predicate: str, remedy: str) -> None:
-        """Record the error `PATH PREDICATE`."""
+        """Record an error. Its message is the field's path followed by `predicate`, such as "is missing"."""
         path = self.name(key)
         message = f"{path} {predicate}".lstrip()
         self.report.error(self.position(key), self.subject, message, remedy, is_predicate=not path)
 
     def warn(self, key: str, predicate: str) -> None:
-        """Record the warning `PATH PREDICATE`. Warnings with the same key and predicate are printed as one."""
+        """Record a warning in the same form as `error`. Warnings with the same key and predicate are merged."""
         path = self.name(key)
         message = f"{path} {predicate}".lstrip()
         self.report.warn(self.position(key), self.subject, message, topic=f"{key} {predicate}", is_predicate=not path)

@@ -16,9 +16,9 @@ class _Warning:
 
 
 class Report:
-    """`subject` is always an object as users name it: `Deployment/web`.
+    """The errors and warnings found so far. `subject` names an object, such as `Deployment/web`.
 
-    A message with `is_predicate` continues the sentence that the subject begins: `Ingress/web is not routed`.
+    With `is_predicate`, the message follows the subject without a colon: `Ingress/web is not routed`.
     """
 
     def __init__(self) -> None:

@@ -98,7 +98,7 @@ class _Stack:
         return table(sections, location)
 
     def _warn_about_plain_passwords(self) -> None:
-        """A deploy refuses a regenerated password only if it is in a Secret."""
+        """Warn about passwords outside Secrets, because a deploy cannot detect that a chart has regenerated them."""
         for key, workload in self._workloads.items():
             if workload.manifest.is_from_chart and self._sources[key].keeps_data:
                 for name in self._pods[key].plain_passwords:

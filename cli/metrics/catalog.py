@@ -100,4 +100,4 @@ METRICS: Final[Mapping[str, Definition]] = {
     "task_network_bytes_per_second": _gauge("Traffic of the slot's tasks: receive and transmit", *_TASK, "direction"),
     "task_usage_omitted": _gauge("Running tasks that were left out because there are more than 10,000"),
 }
-"""By name, without `PREFIX`."""
+"""Keyed by metric name, without `PREFIX`."""

@@ -84,7 +84,7 @@ class _Series(Collector):
 
 
 def _labels(names: Sequence[str], values: Sequence[str]) -> dict[str, str]:
-    """The format escapes quotes and newlines, but would pass a hostname's escape sequences on to terminals."""
+    """Escape control characters in label values. Prometheus' format escapes only quotes and newlines."""
     return dict(zip(names, map(escape_line, values), strict=True))
 
 
@@ -209,7 +209,7 @@ def _add_routes(series: _Series, overview: RouteOverview) -> None:
 
 
 def _add_oom_kills(series: _Series, cluster: metrics_pb2.ClusterMetrics, usage: usage_pb2.GetUsageResponse) -> None:
-    """Add the kills that ended a task to those that a task survived. With only one part, the counter would go down."""
+    """Add OOM kills, whether or not the task survived them. Both counts are needed, or the counter could decrease."""
     survived = {service.service_id: service.oom_kills_total for service in usage.services}
     for service in cluster.services:
         if service.id in survived:
@@ -230,7 +230,7 @@ def _add_node_usage(series: _Series, node: usage_pb2.NodeUsage) -> None:
     labels, machine = (node.hostname, node.node_id), node.usage
     series.add("node_cpu_cores", node.cpu_reserved_cores, *labels, "reserved")
     series.add("node_memory_bytes", node.memory_reserved_bytes, *labels, "reserved")
-    # A node that has never connected has not described itself.
+    # A node that has never connected has not reported its capacity.
     if node.cpu_total_cores:
         series.add("node_cpu_cores", node.cpu_total_cores, *labels, "total")
     if node.memory_total_bytes:

@@ -42,7 +42,7 @@ def _p99(name: str) -> str:
 
 
 def _top(expression: str) -> str:
-    """A chart with a line for each of thousands of nodes would be unreadable, and slow."""
+    """Limit a query to its top 15 series, because a chart with thousands of lines would be slow and unreadable."""
     return f"topk(15, {expression})"
 
 
@@ -125,7 +125,8 @@ def dashboard_json() -> str:
 
 
 def _variables() -> list[dict[str, Any]]:
-    query = {"type": "query", "datasource": _DATA_SOURCE, "refresh": 2, "sort": 1}  # with the time range; by name
+    # refresh when the time range changes; sort by name
+    query = {"type": "query", "datasource": _DATA_SOURCE, "refresh": 2, "sort": 1}
     return [
         {"type": "datasource", "name": "datasource", "label": "Data source", "query": "prometheus"},
         {**query, "name": "instance", "label": "Exporter", "query": "label_values(pyswarm_up, instance)"},

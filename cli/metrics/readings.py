@@ -24,7 +24,7 @@ TIMEOUT_SECONDS: Final = 8.0
 
 @dataclass(frozen=True)
 class Readings:
-    """A part is None if its call failed. The first two need no leader."""
+    """The responses for one scrape. A field is None if its call failed. `raft` and `managers` work without a leader."""
 
     raft: raft_pb2.RaftStatusResponse | None = None
     managers: metrics_pb2.ListManagerMetricsResponse | None = None

@@ -34,7 +34,7 @@ ALERTS: Final = (
     Alert(
         "PyswarmExporterDown",
         "critical",
-        # The job's name is the user's choice, so the exporters are the targets that have had pyswarm_up.
+        # The user chooses the job name, so exporters are identified as the targets that have reported pyswarm_up.
         "(up == 0 and on (job, instance) present_over_time(pyswarm_up[1d])) or on () absent(pyswarm_up)",
         "5m",
         "Prometheus cannot scrape the pyswarm exporter, so no other alert can fire.",

@@ -21,7 +21,7 @@ class _Step:
     mark: str = ""
     last: deque[str] = field(default_factory=lambda: deque(maxlen=_KEPT_LINES))
     partial_lines: dict[bool, bytes] = field(default_factory=dict)
-    """By stream, the output after the last newline."""
+    """The output after the last newline, keyed by whether it came from standard error."""
 
 
 class BuildLines:

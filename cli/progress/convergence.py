@@ -31,11 +31,13 @@ UNPLACED_SECONDS_MAX = 20.0
 """How long a task may remain unschedulable. This allows for a node that is just joining."""
 
 BLOCKED_SECONDS_MAX = 3.0
-"""How long a service may wait for a dependency that cannot start: the current request may have just fixed it."""
+"""How long to wait for a dependency that cannot start, in case the current request has just fixed it."""
 
 
 class Goal(Struct, frozen=True):
-    """What to wait for. `baseline` and `dead_before` predate the request, so they are not attributed to it."""
+    """The service to wait for. `baseline` and `dead_before` record its update status and failed tasks before the
+    request.
+    """
 
     service_id: str
     name: str
@@ -43,7 +45,8 @@ class Goal(Struct, frozen=True):
     dead_before: frozenset[str] = frozenset()
     is_rollback: bool = False
     tolerates_crashes: bool = False
-    """Tasks may fail until the progress deadline: Kubernetes applications crash until their dependencies are up."""
+    """Whether tasks may fail until the progress deadline. Kubernetes apps often crash until their dependencies start.
+    """
 
 
 class Observation(Struct, frozen=True):
@@ -113,7 +116,7 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     # An update that ended before the request may also have kept tasks of an earlier version.
     is_up_to_date = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     slots = _slots(service, observation, goal, is_updated=is_up_to_date)
-    # Stable slots beyond the replica count are removed one at a time, and do not stand in for lower ones.
+    # Stable slots above the replica count are removed one at a time, and do not count towards the desired number.
     surplus = [slot for slot in slots if int(slot.name) > observation.desired] if service.spec.stable_slots else []
     done = sum(slot.is_done for slot in slots) - sum(slot.is_done for slot in surplus)
     progress = ServiceProgress(
@@ -251,7 +254,7 @@ def _job_slots(service: Service, observation: Observation) -> tuple[Slot, ...]:
 def _slots(service: Service, observation: Observation, goal: Goal, *, is_updated: bool) -> tuple[Slot, ...]:
     """Return every slot that is filled or should be, sorted by name.
 
-    `is_updated`: the managers report the update as complete, so a task of an earlier version needs no replacement.
+    If `is_updated` is true, the managers report the update as complete, so tasks of earlier versions count as current.
     """
     by_slot: dict[str, list[Task]] = defaultdict(list)
     for task in observation.tasks:
@@ -333,7 +336,7 @@ def _update_remedy(service: Service, observation: Observation, goal: Goal) -> st
 
 
 def _lost_port(service: Service, observation: Observation, goal: Goal) -> PortProblem | None:
-    """Return the problem of a task that the failed update created. Tasks that crashed are explained by their errors."""
+    """Return the port problem of a task that the failed update created, ignoring tasks that crashed with an error."""
     version = service.spec_version - (service.update_status.state is UpdateState.ROLLBACK_COMPLETED)
     tasks = (task for task in observation.tasks if task.spec_version == version and task.id not in goal.dead_before)
     return next(filter(None, (lost_port_problem(service, task) for task in tasks if not task_error(task))), None)

@@ -17,7 +17,7 @@ Unit = Literal["cores", "bytes", "tasks"]
 Point = tuple[float, float]
 
 _WINDOWS_MINUTES: Final = (6, 20, 40, 60)
-"""The time axis is the shortest of these that holds the history, which restarts with each leader."""
+"""The time axis uses the shortest of these windows that fits the history. A new leader starts an empty history."""
 _GAP_STEPS: Final = 1.75
 """Samples more than this many steps apart are not connected, because a sample between them is missing."""
 _HIGH_RATIO: Final = 0.9

@@ -90,17 +90,17 @@ def _chips_by_node(view: ClusterView, page: TaskPage) -> Mapping[str, list[h.Nod
     # By age, so that a service keeps its colour when others are added.
     by_age = sorted(view.services.values(), key=lambda row: row.service.created_at)
     colours = {row.service.id: index % _SERVICE_COLOURS for index, row in enumerate(by_age)}
-    listed = page.listed
-    tasks = [(task, status_in(view, page, task)) for task in listed.tasks]
+    task_list = page.listed
+    tasks = [(task, status_in(view, page, task)) for task in task_list.tasks]
     chips: dict[str, list[h.Node]] = {}
     for task, status in sorted(tasks, key=lambda pair: not pair[1].is_problem):
         if status.is_problem or not task.state.is_terminal:
-            chips.setdefault(task.node_id, []).append(_chip(task, status, listed, colours.get(task.service_id, 0)))
+            chips.setdefault(task.node_id, []).append(_chip(task, status, task_list, colours.get(task.service_id, 0)))
     return chips
 
 
-def _chip(task: Task, status: Status, listed: TaskList, colour: int) -> h.Node:
-    name = display_name(task, listed)
+def _chip(task: Task, status: Status, task_list: TaskList, colour: int) -> h.Node:
+    name = display_name(task, task_list)
     title = f"{name}: {status.label}" + (f", {status.detail}" if status.detail else "")
     label = name if task.slot else name.partition(".")[0]
     # Formatted directly, which is several times faster than htpy; there can be thousands.

@@ -76,7 +76,10 @@ def _find(view: ClusterView, name: str) -> ServiceRow | None:
 
 
 def _crash(view: ClusterView, request: Request, row: ServiceRow) -> list[Status]:
-    """Return the status whose ended task explains the problem, if any. Counts omit old failures; the list does not."""
+    """Return the status of the ended task that explains the service's problem, if any.
+
+    The task list is searched too, because the task counts omit old failures.
+    """
     status = service_status(row, view.tasks_of_service(row.service.id))
     candidates = [status, *tasks.statuses(view, tasks.tasks_query(request, service_id=row.service.id))]
     return [candidate for candidate in candidates if candidate.ended_task_id][:1] if status.is_problem else []

@@ -18,7 +18,7 @@ from pyswarm.proto.model.states import Availability, JobState, NodeState, Reacha
 Tone = Literal["ok", "done", "busy", "idle", "warn", "bad"]
 
 _UNSTABLE_FAILURES: Final = 3
-"""A crash-looping service has all its replicas at times. This many recent failures keep it marked as a problem."""
+"""A service with this many recent failures is a problem even if all replicas are running: it may be crash-looping."""
 _UNSTABLE_RESTARTS: Final = 2
 _UPDATES: Final = {UpdateState.UPDATING: "Updating", UpdateState.ROLLBACK_STARTED: "Rolling back"}
 _PAUSES: Final = {UpdateState.PAUSED: "Update paused", UpdateState.ROLLBACK_PAUSED: "Rollback paused"}
@@ -121,7 +121,7 @@ def task_status(task: Task, node: Node | None, restarts: Restarts | None = None)
 
 
 def _restart_status(tone: Tone, label: str, restarts: Restarts, wait: str = "") -> Status:
-    """The task history is short, so in a long crash loop only the attempt number still grows."""
+    """Describe a restart loop. The task history caps the restart count, so long loops also show the attempt number."""
     summary = count(restarts.count, "restart")
     if restarts.is_minimum:
         summary = f"{restarts.count}+ restarts in a row, attempt {restarts.attempt + 1:,}"

@@ -52,19 +52,19 @@ def content(view: ClusterView, request: Request) -> Content:
         explanation = f"There is no task {request.name}. Only the last few tasks of each replica are kept."
         return ui.not_found("Task not found", explanation)
     task, page = task_and_page
-    listed = page.listed
-    name, tab = display_name(task, listed), ui.current_tab(request, _TABS)
+    task_list = page.listed
+    name, tab = display_name(task, task_list), ui.current_tab(request, _TABS)
     status, output = status_in(view, page, task), check_output(task)
     if output:
         status = replace(status, detail=status.detail.removesuffix(DETAIL + output).removesuffix(f": {output}"))
     trail = [("Services", Request("services").url)]
-    if (service := listed.services.get(task.service_id)) is not None:
+    if (service := task_list.services.get(task.service_id)) is not None:
         trail.append((service.spec.name, service_url(service.spec.name)))
     progress = h.p(".callout.busy")[status.detail] if status.detail and not status.is_problem else None
     sections = {
         "heading": [
             ui.heading(name, ui.badge(status), trail=trail, tools=_shell(view, task)),
-            _facts(view, task, listed),
+            _facts(view, task, task_list),
         ],
         "problem": why_summary(view, task.id, status, task_url(task.id, "why")) or progress,
         "crash": crashes.output_card(view, status) if task.is_live else None,
@@ -95,15 +95,18 @@ def _shell(view: ClusterView, task: Task) -> h.Node:
     return h.a(".button", href=terminal_url(task.id), target="_blank", rel="noopener", data_shortcut="s")["Open shell"]
 
 
-def _facts(view: ClusterView, task: Task, listed: TaskList) -> h.Node:
+def _facts(view: ClusterView, task: Task, task_list: TaskList) -> h.Node:
     status, container = task.status, task.status.container_status
     exit_code = ""
     if container is not None and task.state.is_terminal and task.state is not TaskState.ORPHANED:
         exit_code = f"{container.exit_code}{' (out of memory)' if container.oom_killed else ''}"
     return ui.facts(
         [
-            ("Node", h.a(href=node_url(task.node_id))[listed.hostname(task.node_id)] if task.node_id else "none yet"),
-            ("Image", h.span(".mono")[without_digest(listed.image(task))]),
+            (
+                "Node",
+                h.a(href=node_url(task.node_id))[task_list.hostname(task.node_id)] if task.node_id else "none yet",
+            ),
+            ("Image", h.span(".mono")[without_digest(task_list.image(task))]),
             ("Started", figures.age(status.running_at, view.now) if status.running_at else ""),
             ("Ended", figures.age(status.timestamp, view.now) if task.state.is_terminal else ""),
             ("Exit code", exit_code),

@@ -70,10 +70,10 @@ def task_table(view: ClusterView, page: TaskPage, usage: Usage) -> h.Node:
     return ui.table(_COLUMNS, [_row(view, task, page, usage) for task in page.listed.tasks])
 
 
-def display_name(task: Task, listed: TaskList) -> str:
+def display_name(task: Task, tasks: TaskList) -> str:
     """Return the task's name, with the hostname in place of the node's id for a global service."""
-    name = task_name(task, listed)
-    return name if task.slot else f"{name.removesuffix(task.node_id)}{listed.hostname(task.node_id)}"
+    name = task_name(task, tasks)
+    return name if task.slot else f"{name.removesuffix(task.node_id)}{tasks.hostname(task.node_id)}"
 
 
 def shell_refusal(view: ClusterView, task: Task) -> str:
@@ -91,17 +91,17 @@ def _usage_query(query: TasksQuery) -> UsageQuery:
 
 
 def _row(view: ClusterView, task: Task, page: TaskPage, usage: Usage) -> h.Node:
-    status, listed = status_in(view, page, task), page.listed
+    status, tasks = status_in(view, page, task), page.listed
     keys = [ui.shortcut("l", task_url(task.id)), ui.shortcut("w", task_url(task.id, "why"))]
     # The terminal page reports any other refusal; checking here would need a query for each service.
     if task.state is TaskState.RUNNING and not write_refusal(view.viewer):
         keys.append(h.a(href=terminal_url(task.id), target="_blank", rel="noopener", data_shortcut="s", hidden=True))
     cells: list[h.Node] = [
-        [h.a(href=task_url(task.id))[display_name(task, listed)], keys],
+        [h.a(href=task_url(task.id))[display_name(task, tasks)], keys],
         [ui.badge(status), crashes.details(view, status)],
         age(task.status.timestamp or task.created_at, view.now),
-        h.a(href=node_url(task.node_id))[listed.hostname(task.node_id)] if task.node_id else None,
-        without_digest(listed.image(task)),
+        h.a(href=node_url(task.node_id))[tasks.hostname(task.node_id)] if task.node_id else None,
+        without_digest(tasks.image(task)),
         *(usage_cells(usage.tasks.get(task.id)) if task.state is TaskState.RUNNING else [None, None]),
     ]
     return ui.table_row(_COLUMNS, task.id, cells, "" if task.is_wanted else "past")

@@ -1,4 +1,4 @@
-"""The terminal's page, its static files and its WebSocket. shell.py runs the shell once a request is admitted."""
+"""Serve the terminal's page, static files and WebSocket. shell.py runs the shell for an authorized request."""
 
 import shlex
 from functools import partial

@@ -18,7 +18,8 @@ from pyswarm.proto.v1.runtime_pb2 import ExecConfig, ExecInput, TerminalSize
 SHELL: Final = (
     "sh",
     "-c",
-    # The page sends UTF-8. Bash misreads it as keys without a locale, and backspace erases one byte without iutf8.
+    # The page sends UTF-8. Without a locale, Bash treats non-ASCII bytes as key bindings, and without iutf8, backspace
+    # erases only one byte of a character.
     '[ -n "$LC_ALL$LC_CTYPE$LANG" ] || export LANG=C.UTF-8; stty iutf8 2> /dev/null; '
     "command -v bash > /dev/null && exec bash; exec sh",
 )

@@ -15,7 +15,7 @@ Json = dict[str, Any]
 
 
 class Option(NamedTuple):
-    """`names` as in "-m --memory".
+    """One command-line option. `names` lists its spellings, such as "-m --memory".
 
     `value` is a Click type, or a metavar that ends in "..." if the option can be repeated, or "" for a boolean flag.
     `field` is the path in the body at which the result of `convert` is stored.

@@ -1,4 +1,4 @@
-"""Read Ingresses: their rules with the backends looked up, their TLS entries, and their annotations.
+"""Read Ingresses: their rules and backends, their TLS entries, and their annotations.
 
 routes.py combines the Ingresses of a stack into routes.
 """
@@ -57,12 +57,12 @@ _CHANGES_REQUESTS = re.compile(
     r"|auth(?!or)|authori|oidc|jwt|whitelist|allowlist|allow-list|denylist|deny-list|blacklist|blocklist"
     r"|source-range|inbound-cidrs|security-groups|middlewares|plugins|modsecurity|waf"
 )
-"""Annotations that rewrite requests, authenticate or filter clients, by their names in the common controllers."""
+"""Matches the annotations that common ingress controllers use to rewrite requests, authenticate or filter clients."""
 _WITHOUT_EFFECT = ("kubernetes.io/ingress.class", "kubectl.kubernetes.io/", "meta.helm.sh/", "helm.sh/")
 _TLS_ACME = "kubernetes.io/tls-acme"
 _ISSUERS = ("cert-manager.io/issuer", "cert-manager.io/cluster-issuer")
 _HTTPS_ONLY = frozenset({("ssl-redirect", "true"), ("force-ssl-redirect", "true"), ("ingress.allow-http", "false")})
-"""Annotations that request what every https route already does."""
+"""Annotations that ask for a redirect to HTTPS, which every https route already does."""
 _ANY_SUFFIXES = ("/*", "/.*", "/(.*)")
 
 

@@ -1,4 +1,4 @@
-"""Check NetworkPolicies. They are not enforced, so one that isolates peers is refused rather than ignored."""
+"""Check NetworkPolicies. pyswarm cannot enforce them, so a policy that restricts peers is an error."""
 
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.objects import Manifests

@@ -26,7 +26,7 @@ def published_ports(
     *,
     has_routes: bool,
 ) -> dict[str, list[Table]]:
-    """Return `ports` by service. `ingresses` are those that send everything to one port of a Service."""
+    """Return the `ports` entries by service. `ingresses` are the Ingresses that send all requests to a single port."""
     ports = _PublishedPorts(reserved=_PROXY_PORTS if has_routes else {})
     for key, pod in pods.items():
         for pod_port in pod.ports:

@@ -114,7 +114,7 @@ def _default_paths(ingress: Ingress) -> list[IngressPath]:
 
 
 def _other_hosts(ingress: Ingress) -> list[str]:
-    """Return the hosts for a rule without one. A backend that was meant for TLS is not exposed over plain HTTP."""
+    """Return the hosts that a rule without a host applies to. A TLS backend is never exposed over plain HTTP."""
     if not ingress.tls:
         return [""]
     rule_hosts = set(ingress.hosts)

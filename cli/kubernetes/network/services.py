@@ -77,7 +77,7 @@ _ALL_ADDRESSES = frozenset({"0.0.0.0/0", "::/0"})
 
 @dataclass(frozen=True)
 class ServicePort:
-    """`targets` has the container port in each selected service that has it. `node_port` is 0 if none is given."""
+    """A port of a Service. `targets` maps each selected workload to its container port. `node_port` is 0 if unset."""
 
     name: str
     protocol: str
@@ -89,10 +89,10 @@ class ServicePort:
 
 @dataclass(frozen=True)
 class KubernetesService:
-    """`alias_key` is the key under a network that gets its names; `selected` are keys under `services:`.
+    """A Service. `selected` has the keys of its workloads under `services:`.
 
-    With an `ordinal`, it selects only that replica of each. Its names are then task aliases, and `alias_key` only
-    tells whether it maps ports.
+    `alias_key` is the network option that receives its DNS names, such as `aliases`. If `ordinal` is set, the Service
+    selects only that replica. Its names are then task aliases, and `alias_key` only decides whether ports are mapped.
     """
 
     name: str
@@ -195,8 +195,8 @@ def _backends(
 ) -> tuple[str, ...]:
     """Return the selected workloads that get connections, in descending order of replicas.
 
-    Charts give workers and jobs the labels of their server. Each workload that has the Service's names gets an equal
-    share of its clients, and only the first gets its published ports.
+    Helm charts often give workers and jobs the same labels as their server. Each returned workload gets an equal share
+    of the Service's clients, and only the first one gets the published ports.
     """
     # As in Kubernetes, a pod that has none of the named target ports is not an endpoint.
     ports = spec.children("ports")

@@ -67,7 +67,7 @@ class DownwardApi:
         resources = self._resources[container]
         amount = (resources.limits if section == "limits" else resources.requests).get(name)
         if section == "limits" and not amount:
-            # Kubernetes gives the node's capacity, which is also what programs assume without GOMAXPROCS and the like.
+            # Kubernetes would use the node's capacity. Programs assume the same if GOMAXPROCS or similar is not set.
             parent.ignore("resourceFieldRef", "the container has no such limit, and the node's capacity is not known")
             return None
         return (str(math.ceil((amount or 0) / (selector.quantity("divisor") or 1))),)

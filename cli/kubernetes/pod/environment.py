@@ -24,7 +24,7 @@ from pyswarm.common.specs.variable_expansion import Reference, escape_references
 from pyswarm.common.validation.specs import MAX_SERVICE_BYTES
 
 HELPER_PREFIX = "PYSWARM_SECRET_"
-"""The prefix of helper variables, which hold a secret that other values use after its own variable was redefined."""
+"""The prefix of helper variables. A helper holds a secret that is still referenced after its variable is redefined."""
 
 _PASSWORD_SUFFIXES = ("PASSWORD", "PASSWD", "_PASS")
 _PASSWORD_CHARACTERS_MIN = 8
@@ -119,7 +119,7 @@ class Environment:
         def expanded(token: str | Reference) -> str:
             if isinstance(token, str) or token.name not in self._written_values:
                 return str(token)
-            return literal_text(self._counted((self._written_values[token.name],))) or ""
+            return literal_text(self._charge_size((self._written_values[token.name],))) or ""
 
         command = ["".join(map(expanded, split_references(word))) for word in words]
         return list(map(escape_references, command)) if self._needs_expansion else command
@@ -218,10 +218,10 @@ class Environment:
 
     def _look_up(self, reference: Reference) -> Parts | None:
         if reference.name in self._variables:
-            return self._counted(self._variables[reference.name])
+            return self._charge_size(self._variables[reference.name])
         return (self._service_variables[reference.name],) if reference.name in self._service_variables else None
 
-    def _counted(self, value: Parts) -> Parts:
+    def _charge_size(self, value: Parts) -> Parts:
         """Count the value against the size limit: each variable can double the length of the previous one."""
         if self._substituted_characters > MAX_SERVICE_BYTES:
             return ()

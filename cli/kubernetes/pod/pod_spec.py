@@ -24,7 +24,7 @@ _INJECTION_ANNOTATIONS = (
     "dapr.io/enabled",
 )
 _PLAIN_RUNTIME_CLASSES = ("runc", "crun", "nvidia")
-"""Runtime classes that isolate no more than pyswarm's runtime does. GPUs need no runtime class here."""
+"""Runtime classes that add no isolation beyond that of pyswarm's runtime. GPUs do not need a runtime class here."""
 _NO_PRIORITIES = "priority classes are not translated"
 
 POD_SPEC = Fields(
@@ -106,7 +106,7 @@ def translate_pod(spec: Reader, context: PodContext) -> Pod:
     sidecars = [translate_container(reader, Role.SIDECAR, scope) for reader in readers if reader is not main_reader]
     containers = (main, *steps, *sidecars)
     grace_seconds = spec.integer("terminationGracePeriodSeconds", GRACE_SECONDS_DEFAULT)
-    # Sidecars stop after the main container, so one delay before that keeps all of them running.
+    # Sidecars stop after the main container, so delaying the main container's stop delays all of them.
     drain_seconds = min(grace_seconds, max(container.sleep_seconds for container in containers))
     service: dict[str, Value] = {
         **main.keys,

@@ -97,7 +97,7 @@ class _Probe:
             "start_period": seconds(start_seconds) if start_seconds else None,
         }
 
-    def passing_once(self) -> dict[str, Value]:
+    def startup_check(self) -> dict[str, Value]:
         """Return a check that delays the task's start until it passes, and never fails after that."""
         return {
             **self.check(extra_start_seconds=self.period_seconds * self.failures),
@@ -116,12 +116,12 @@ def probe_keys(container: Reader, scope: ProbeScope) -> dict[str, Value]:
     if liveness is not None:
         keys["healthcheck"] = liveness.check(extra_start_seconds=budget_seconds)
     elif startup is not None:
-        keys["healthcheck"] = startup.passing_once()
+        keys["healthcheck"] = startup.startup_check()
         container.warn("startupProbe", "does not restart a container that fails it: that needs a livenessProbe")
     if readiness is not None:
         keys["readiness"] = readiness.check(extra_start_seconds=budget_seconds)
     elif startup is not None and liveness is not None and liveness.action != startup.action:
-        keys["readiness"] = startup.passing_once()
+        keys["readiness"] = startup.startup_check()
     return keys
 
 

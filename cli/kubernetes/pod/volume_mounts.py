@@ -1,8 +1,8 @@
 """Translate a container's `volumeMounts` into `volumes`, `configs` and `secrets`.
 
-The files of a ConfigMap or Secret are replaced in place, which mounts their whole directory. With `subPath`, Kubernetes
-never updates them; here a new version reaches them by a rolling update. Where no file provides the volume's directory,
-an empty task volume hides the image's content.
+The files of a ConfigMap or Secret are updated in place, which requires mounting their whole directory. Kubernetes never
+updates files mounted with `subPath`; pyswarm updates them with a rolling update. If a volume has no file directly in
+its top directory, an empty task volume is mounted there to hide the image's content.
 """
 
 import posixpath

@@ -16,7 +16,7 @@ from pyswarm.common.rules.windows import is_windows_path
 from pyswarm.common.template.placeholders import escape_placeholders
 
 MOUNTED_OBJECTS_LABEL = "io.pyswarm.mounted-objects"
-"""As in Kubernetes, mounting a renamed object replaces tasks, not only files. Kustomize's hash suffixes need that."""
+"""Lists the mounted objects, so that renaming one replaces the tasks. Kustomize's hash suffixes rely on that."""
 
 _HOST_PATH_TYPES = ("DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice")
 _FILES = "files that are replaced in place"
@@ -65,7 +65,7 @@ TABLES = (VOLUME, EMPTY_DIR, HOST_PATH, CLAIM, EPHEMERAL)
 
 @dataclass(frozen=True)
 class Directory:
-    """The `type` and `source` of a mount, and the options under the key that is named after its type."""
+    """A directory to mount. `options` go under the mount's key that is named after `type`, such as `bind`."""
 
     type: str
     source: str

@@ -83,7 +83,7 @@ class _ReplicaClaim(NamedTuple):
 
 
 class Claims:
-    """The claims and PersistentVolumes of the input, and the stack's `volumes` so far."""
+    """Resolves the claims and PersistentVolumes in the input, and collects the stack's `volumes` section."""
 
     def __init__(self, manifests: Manifests, workloads: Mapping[str, Workload]) -> None:
         self._manifests = manifests
@@ -148,7 +148,7 @@ class Claims:
                 counts.setdefault(replica.service, 1)
             if sum(counts.values()) <= 1:
                 continue
-            # A pre-install hook runs before the pod that it would have to follow.
+            # A pre-install hook runs before the other pod exists, so it cannot have an affinity to that pod.
             jobs = [
                 key for key in users if workloads[key].is_job and "pre-install" not in workloads[key].manifest.hooks
             ]
@@ -252,14 +252,14 @@ def _bind(manifests: Manifests) -> dict[str, Manifest]:
     return bound
 
 
-class _Traits(NamedTuple):
+class _VolumeProperties(NamedTuple):
     """The properties of a PersistentVolume, or the minimum that a claim requests."""
 
     capacity: Fraction
     storage_class: str
     access_modes: tuple[str, ...]
 
-    def satisfies(self, request: "_Traits") -> bool:
+    def satisfies(self, request: "_VolumeProperties") -> bool:
         has_modes = set(request.access_modes).issubset(self.access_modes)
         return has_modes and self.storage_class == request.storage_class and self.capacity >= request.capacity
 
@@ -271,7 +271,7 @@ class _UnboundVolumes:
         self._volumes = volumes
         self._index = PodIndex({name: volume.labels for name, volume in volumes.items()})
         self._traits = {name: _traits_of(pv, pv.root.child("spec").child("capacity")) for name, pv in volumes.items()}
-        self._groups: dict[_Traits, OrderedDict[str, None]] = defaultdict(OrderedDict)
+        self._groups: dict[_VolumeProperties, OrderedDict[str, None]] = defaultdict(OrderedDict)
         for name, traits in self._traits.items():
             self._groups[traits][name] = None
 
@@ -299,8 +299,10 @@ class _UnboundVolumes:
         return self._volumes[name]
 
 
-def _traits_of(manifest: Manifest, resources: Reader) -> _Traits:
+def _traits_of(manifest: Manifest, resources: Reader) -> _VolumeProperties:
     spec = manifest.root.child("spec")
     annotated = (manifest.annotations[key] for key in _CLASS_ANNOTATIONS if key in manifest.annotations)
     class_name = next(annotated, spec.text("storageClassName"))
-    return _Traits(resources.quantity("storage") or Fraction(), class_name, tuple(sorted(spec.texts("accessModes"))))
+    return _VolumeProperties(
+        resources.quantity("storage") or Fraction(), class_name, tuple(sorted(spec.texts("accessModes")))
+    )

@@ -28,7 +28,7 @@ _NOT_PLAIN_TEXT = re.compile(r"[^\t\n -~\xa0-\u2027\u202a-\ud7ff]")
 _NAME_CHARACTERS_MAX = 64 - len(".1234567")
 """Leaves room for a version's suffix."""
 _STACK_CHARACTERS_RESERVED = 16
-"""Names are the same for all stack names up to this length, so that `stack config`'s output fits them all."""
+"""Reserved for the stack name, so that the output of `stack config` works with any stack name up to this length."""
 _TOKEN_TYPE = "kubernetes.io/service-account-token"
 
 
@@ -41,7 +41,7 @@ class _Declared:
 
 
 class Payloads:
-    """The ConfigMaps and Secrets of the input, and the stack's `configs` and `secrets` so far."""
+    """Resolves the ConfigMaps and Secrets in the input, and collects the stack's `configs` and `secrets` sections."""
 
     def __init__(self, manifests: Manifests, stack: str) -> None:
         self._manifests = manifests
@@ -62,7 +62,7 @@ class Payloads:
         subject, content = f"{owner.kind}/{owner.name}", owner.data[key]
         source = self._objects[subject]
         is_secret = owner.kind == "Secret" and bool(content)
-        # The store ignores case, and a Secret's empty value is among the configs, where a ConfigMap may have its name.
+        # Names can collide: the store ignores case, and an empty Secret value becomes a config, like a ConfigMap key.
         is_unique = source.spellings[key.lower()] == 1 and (is_secret or owner.kind == "ConfigMap")
         name = self._name(f"{owner.name}_{key}", f"{subject}/{key}", is_unique=is_unique)
         payload = Payload("secrets" if is_secret else "configs", name)
@@ -74,7 +74,7 @@ class Payloads:
         return payload
 
     def declare_certificate(self, owner: KeyValues) -> Payload:
-        """Declare a TLS Secret's key and chain as one secret, as a route takes them. No volume's data depends on it."""
+        """Declare a TLS Secret's key and chain as one secret, which is the format that routes use."""
         subject = f"Secret/{owner.name}"
         payload = Payload("secrets", self._name(f"{owner.name}_pem", subject, is_unique=False))
         if payload not in self._declared:
@@ -109,7 +109,7 @@ class Payloads:
 
 
 class _KeyValueObject:
-    """A ConfigMap or Secret. `holders` has the mapping in which each key is written."""
+    """A ConfigMap or Secret. `holders` maps each key to the section that defines it, such as `data`."""
 
     def __init__(self, manifest: Manifest) -> None:
         is_secret = manifest.kind == "Secret"
@@ -135,7 +135,7 @@ def _entries(root: Reader, field: str) -> Iterator[tuple[Reader, str, str]]:
     parent = root.child(field)
     for key, value in parent.table.entries.items():
         if not _KEY.fullmatch(key) or key == "." or key.startswith(".."):
-            # A line that is indented wrongly can turn a value into a key, so the key is not quoted either.
+            # Do not quote the key: wrong indentation can turn a secret value into a key.
             message = f"{field} has an invalid key"
             root.report.error(parent.position(key), root.subject, message, "Use letters, digits, `-`, `_` and `.`.")
         elif not isinstance(value, Scalar):

@@ -10,7 +10,7 @@ from pyswarm.cli.kubernetes.workloads.workload import Workload
 
 
 class WorkloadSources:
-    """`secret_names` are the Secrets that the pod uses. `writes_to_claim`: it mounts a claim that is not read-only."""
+    """`secret_names` are the Secrets that the pod uses. `writes_to_claim` is true if it mounts a writable claim."""
 
     def __init__(self, workload: Workload, payloads: Payloads, claims: Claims) -> None:
         self._workload = workload

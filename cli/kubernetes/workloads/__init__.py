@@ -1,1 +1,1 @@
-"""Translate what controls pods: the workload kinds with their strategies, autoscalers, budgets and Helm hooks."""
+"""Translate the workload kinds, with their update strategies, autoscalers, disruption budgets and Helm hooks."""

@@ -30,7 +30,7 @@ def check_api_access(manifests: Manifests, workloads: Collection[Workload]) -> N
     for account in manifests.of_kind("ServiceAccount"):
         if account.root.has("imagePullSecrets"):
             account.root.ignore("imagePullSecrets", "log in with `pyswarm login`")
-    # Workloads that name no namespace are often written for a particular one, which only their bindings name.
+    # If no workload has a namespace, accept any: the intended one often appears only in the role bindings.
     namespace = manifests.namespace if any(workload.manifest.namespace for workload in workloads) else ""
     for binding in manifests.of_kind("RoleBinding", "ClusterRoleBinding"):
         bound = next((users[name] for name in _accounts(binding, namespace) if name in users), None)

@@ -69,7 +69,7 @@ def _deployment_strategy(spec: Reader, replicas: int, can_overlap: bool) -> tupl
 
 
 def _daemon_set_strategy(spec: Reader, can_overlap: bool) -> tuple[str, int]:
-    """The number of nodes is not known here, so a percentage below 100 is taken of one node."""
+    """The number of nodes is not known here, so a percentage below 100 means one node at a time."""
     rolling = spec.child("updateStrategy", tables.DAEMON_SET_STRATEGY).child("rollingUpdate", tables.ROLLING_UPDATE)
     surge = _count(rolling, "maxSurge", 0, total=1, rounds_up=True)
     unavailable = max(_count(rolling, "maxUnavailable", 1, total=1, rounds_up=True), 1)

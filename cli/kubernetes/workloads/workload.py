@@ -25,10 +25,10 @@ _SERVICE_KEY_CHARACTERS_MIN = 8
 
 @dataclass(frozen=True)
 class Workload:
-    """`service` is its key under `services:`; `labels` and `annotations` are its pods'.
+    """A workload of any kind. `service` is its key under `services:`. `labels` and `annotations` are those of its pods.
 
-    `spec` is the kind's own spec; `job_spec` is the JobSpec of a Job or CronJob, and otherwise the same as `spec`.
-    `replicas` is a job's number of completions, and 1 for a DaemonSet.
+    `job_spec` is the JobSpec of a Job or CronJob, and otherwise the same as `spec`. `replicas` is the number of
+    completions for a job, and 1 for a DaemonSet.
     """
 
     manifest: Manifest
