@@ -42,7 +42,7 @@ async def stop_all_containers(
         paths.supervisor_socket, {"op": "end-tasks", "seconds": seconds}, seconds=seconds + _DAEMON_STOP_SECONDS
     )
     if _uses_docker_engine(paths):
-        return  # Docker Engine stops any containers that the agent has not
+        return  # Docker Engine stops any containers that the agent has not stopped
     async with asyncio.TaskGroup() as tasks:
         parts = await assemble(paths, config, open_images, tasks)
         await _stop_running(parts, seconds=max(_MIN_GRACE_SECONDS, deadline - now()))

@@ -1,7 +1,7 @@
-"""Remove directory trees that no longer change (in C if that was built, else in Python), and measure their size.
+"""Remove directory trees that are no longer in use, and measure the size of trees.
 
-A container leaves about fifteen files and directories. In Python, removing each one releases the GIL and competes for
-it with the threads that start and stop other containers.
+Removal uses the C extension if it was built. A container leaves about fifteen files and directories. In Python,
+removing each one releases the GIL and competes for it with the threads that start and stop other containers.
 """
 
 import errno
@@ -46,8 +46,8 @@ def remove_tree(directory: str, *, native: bool = HAS_NATIVE) -> None:
 
 
 def _remove_iteratively(directory: str) -> None:
-    """Move each directory up to the top before emptying it. A container may nest millions of them, and neither paths
-    nor the stack may grow with the depth.
+    """Remove a tree by moving each subdirectory to the top level before emptying it. A container may nest millions of
+    directories, so neither path lengths nor the call stack may grow with the depth.
     """
     top, numbers = tempfile.mkdtemp(dir=directory), count()
     pending: list[str] = []

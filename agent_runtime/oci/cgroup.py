@@ -75,7 +75,7 @@ class ContainerCgroup:
     def directories(self) -> dict[str, Path]:
         """Return the container's directories, keyed by mount point name. The v2 directory has the key ""."""
         layout = self.cgroups.layout
-        directories = {top.name: top / self.path for top in dict.fromkeys(layout.v1.values())}
+        directories = {mount_point.name: mount_point / self.path for mount_point in dict.fromkeys(layout.v1.values())}
         if layout.unified:
             directories[""] = layout.unified / self.path
         return directories
@@ -85,14 +85,14 @@ class ContainerCgroup:
         layout = self.cgroups.layout
         if not layout.hierarchies:
             return
-        for top in layout.hierarchies:
-            directory = top
+        for mount_point in layout.hierarchies:
+            directory = mount_point
             for part in PurePosixPath(self.path).parts:
-                if top == layout.unified:
+                if mount_point == layout.unified:
                     _enable_controllers(directory)
                 directory /= part
                 directory.mkdir(exist_ok=True)
-                if top == layout.v1.get("cpuset"):
+                if mount_point == layout.v1.get("cpuset"):
                     inherit_cpus(directory)
         self.limit(resources)
 
@@ -161,18 +161,18 @@ class ContainerCgroup:
             cpu_period=int(period or cgroup_files.NEW_CGROUP_LIMITS.cpu_period),
         )
 
-    def _read(self, top: Path | None, file: str) -> str:
+    def _read(self, mount_point: Path | None, file: str) -> str:
         """Return the content of one of the container's cgroup files, or "" if it is missing."""
         try:
-            return (top / self.path / file).read_text().strip() if top else ""
+            return (mount_point / self.path / file).read_text().strip() if mount_point else ""
         except FileNotFoundError:
             return ""
 
     def _write(self, setting: Setting) -> None:
-        top = self.cgroups.layout.v1.get(setting.controller) or self.cgroups.layout.unified
-        if top is None:
+        mount_point = self.cgroups.layout.v1.get(setting.controller) or self.cgroups.layout.unified
+        if mount_point is None:
             return
-        path = top / self.path / setting.file
+        path = mount_point / self.path / setting.file
         try:
             descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -223,10 +223,10 @@ class ContainerCgroup:
         names = [parent.name for parent in parents]
         if OWN_PARENT not in names:
             return
-        for top in self.cgroups.layout.hierarchies:
+        for mount_point in self.cgroups.layout.hierarchies:
             for parent in parents[: names.index(OWN_PARENT) + 1]:
                 try:
-                    os.rmdir(top / parent)
+                    os.rmdir(mount_point / parent)
                 except OSError as error:  # in use by another container, or removed with one
                     if error.errno not in (errno.EBUSY, errno.ENOTEMPTY, errno.ENOENT):
                         raise
@@ -249,5 +249,5 @@ def _enable_controllers(directory: Path) -> None:
             except OSError as error:
                 raise FailedPrecondition(
                     f"cannot enable the controller {name} in {directory}: {os.strerror(error.errno or 0)}",
-                    remedy="Give another linux.cgroupsPath: a v2 cgroup with processes cannot have limited children.",
+                    remedy="Give another linux.cgroupsPath: a v2 cgroup with processes cannot have children with limits.",
                 ) from error

@@ -1,6 +1,6 @@
-"""`pyswarm-oci create`: turn a bundle into a container that waits for its start. A partial failure is undone.
+"""`pyswarm-oci create`: turn a bundle into a container that is ready to be started. A failure is rolled back.
 
-The child is reparented to the caller's subreaper (containerd's shim, conmon), or stays ours with `run`.
+The child is reparented to the caller's subreaper (containerd's shim, conmon). With `run`, it remains our child.
 """
 
 import os
@@ -48,7 +48,9 @@ _MAX_CONFIG_BYTES = 16 * 1024 * 1024
 
 @dataclass(frozen=True)
 class CreateOptions:
-    """The command-line options. `keep_terminal` receives the container's terminal instead of a console socket."""
+    """The command-line options. If `keep_terminal` is set, the container's terminal is passed to that callback instead
+    of being sent to a console socket.
+    """
 
     id: str
     bundle: Path
@@ -84,7 +86,7 @@ def load(path: Path, warn: Callable[[str], None]) -> Spec:
 
 
 def decode(content: bytes) -> Spec:
-    """Return the checked spec. Raises InvalidConfig, and nothing else."""
+    """Decode and validate a config.json. Raises only InvalidConfig."""
     if len(content) > _MAX_CONFIG_BYTES:
         raise InvalidConfig("$", "is too large")
     try:

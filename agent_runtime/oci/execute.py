@@ -144,8 +144,8 @@ def process_of(spec: Spec, options: ExecOptions) -> Process:
     )
     if options.capabilities:
         sets, added = process.capabilities, options.capabilities
-        widened = Capabilities((*sets.bounding, *added), (*sets.effective, *added), (*sets.permitted, *added))
-        process = msgspec.structs.replace(process, capabilities=widened)
+        extended_sets = Capabilities((*sets.bounding, *added), (*sets.effective, *added), (*sets.permitted, *added))
+        process = msgspec.structs.replace(process, capabilities=extended_sets)
     return process
 
 
@@ -192,11 +192,11 @@ def _join(
     flags = _foreign_namespaces(container.pid)
     handover = JoinHandover(len(files))
     program = compile_join(process, handover, namespaces=flags, seccomp=seccomp, preserved=options.preserved)
-    into = close_later(os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) if clone_cgroup else None
+    cgroup_fd = close_later(os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) if clone_cgroup else None
     chown_standard_streams(process.user.uid)
     slots = [pidfd, child_report, child_end.fileno(), *files]
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
-    child = executor.clone(program.encode(), slots, into_cgroup=into, beside=pidfd, shares_memory=False, last=True)
+    child = executor.clone(program.encode(), slots, into_cgroup=cgroup_fd, beside=pidfd, shares_memory=False, last=True)
     syscalls.prctl(n.PR_SET_DUMPABLE, 1)
     os.close(child.report)
     os.close(child_report)

@@ -50,19 +50,21 @@ class Child:
 def clone(
     spec: Spec, program: Program, descriptors: Sequence[int], clone_cgroup: Path | None, stack: ExitStack
 ) -> Child:
-    """Clone the child, which blocks on its `gate` pipe. The working directory must be the rootfs. Raises OSError."""
-    into = None
+    """Clone the child, which waits until a byte is written to its start pipe (`gate`). The working directory must be
+    the rootfs. Raises OSError.
+    """
+    cgroup_fd = None
     if clone_cgroup is not None:
-        into = os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-        stack.callback(os.close, into)
-    beside = None
+        cgroup_fd = os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        stack.callback(os.close, cgroup_fd)
+    pid_namespace_fd = None
     for index, namespace in enumerate(spec.linux.namespaces):
         if namespace.type == "pid" and namespace.path:
-            beside = open_namespace(f"linux.namespaces[{index}]", namespace)
-            stack.callback(os.close, beside)
+            pid_namespace_fd = open_namespace(f"linux.namespaces[{index}]", namespace)
+            stack.callback(os.close, pid_namespace_fd)
     with _time_namespace(spec):
         child = executor.clone(
-            program.encode(), list(descriptors), into_cgroup=into, beside=beside, shares_memory=False
+            program.encode(), list(descriptors), into_cgroup=cgroup_fd, beside=pid_namespace_fd, shares_memory=False
         )
     os.close(child.report)
     stack.callback(os.close, child.gate)
@@ -90,7 +92,7 @@ def _time_namespace(spec: Spec) -> ExitStack:
 
 
 def set_from_outside(child: Child, spec: Spec) -> None:
-    """Apply the settings that need the host's root to the child, while it blocks on its `gate` pipe."""
+    """Set the child's ID maps and OOM score while it waits on its start pipe. Both need root on the host."""
     has_user_namespace = any(ns.type == "user" and not ns.path for ns in spec.linux.namespaces)
     if has_user_namespace:
         try:

@@ -121,7 +121,7 @@ def open_all(
     opened: OpenDescriptors,
     state_dir: Path,
 ) -> None:
-    """Open everything but the pipes. `state_dir` lasts as long as the container. Raises InvalidConfig, OSError."""
+    """Open everything but the pipes. `state_dir` is deleted with the container. Raises InvalidConfig, OSError."""
     with in_joined_mount_namespace(spec):
         opened.add("rootfs", _clone_rootfs(rootfs, spec.linux.rootfs_propagation))
         _open_sources(spec, bundle, opened)

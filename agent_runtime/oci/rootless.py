@@ -43,7 +43,9 @@ def is_ordinary_user() -> bool:
 
 
 def is_root_in_user_namespace() -> bool:
-    """Whether an ordinary user has made us root of a user namespace, as rootless podman does, so /run is off limits."""
+    """Whether we are root only inside an ordinary user's namespace, as under rootless podman, and therefore cannot
+    write to /run.
+    """
     return in_user_namespace() and bool(os.environ.get("XDG_RUNTIME_DIR"))
 
 
@@ -68,18 +70,18 @@ def enter_new(spec: Spec) -> NoReturn:
     ):  # fmt: skip
         if not any((mapping.container_id, mapping.host_id) == (0, caller_id) for mapping in mappings):
             raise InvalidConfig(f"linux.{name}", f"does not map 0 to the caller's ID {caller_id}")
-    helper, go, error_read = _start_helper(spec.linux.uid_mappings, spec.linux.gid_mappings)
+    helper, proceed_write, error_read = _start_helper(spec.linux.uid_mappings, spec.linux.gid_mappings)
     try:
         unshare(n.CLONE_NEWUSER | n.CLONE_NEWNS)
     except OSError as error:
-        os.close(go)
+        os.close(proceed_write)
         os.waitpid(helper, 0)
         raise FailedPrecondition(
             f"failed to create an unprivileged user namespace: {os.strerror(error.errno or 0)}",
             remedy="See the sysctls user.max_user_namespaces, kernel.unprivileged_userns_clone and "
             "kernel.apparmor_restrict_unprivileged_userns.",
         ) from error
-    os.write(go, b"1")
+    os.write(proceed_write, b"1")
     with os.fdopen(error_read, "rb") as pipe:
         problem = pipe.read().decode(errors="replace")
     os.waitpid(helper, 0)
@@ -106,23 +108,27 @@ def _reexec() -> NoReturn:
 def _start_helper(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> tuple[int, int, int]:
     """Fork a helper that stays in this user namespace, to write our ID maps after we have left it.
 
-    Returns its PID, a descriptor to release it, and one on which it reports errors.
+    Returns its PID, a pipe that tells it to proceed, and a pipe on which it reports errors.
     """
-    own_pid, (wait, go), (error_read, error_write) = os.getpid(), os.pipe2(os.O_CLOEXEC), os.pipe2(os.O_CLOEXEC)
+    own_pid, (proceed_read, proceed_write), (error_read, error_write) = (
+        os.getpid(),
+        os.pipe2(os.O_CLOEXEC),
+        os.pipe2(os.O_CLOEXEC),
+    )
     helper = os.fork()
     if helper == 0:
         try:
-            os.close(go)
+            os.close(proceed_write)
             os.close(error_read)
-            if os.read(wait, 1) == b"1":
+            if os.read(proceed_read, 1) == b"1":
                 _map_ids(own_pid, uids, gids)
         except BaseException as error:  # noqa: BLE001 - a child must not return into its parent's code
             os.write(error_write, (str(error) or repr(error)).encode()[:4000])
         finally:
             os._exit(0)
-    os.close(wait)
+    os.close(proceed_read)
     os.close(error_write)
-    return helper, go, error_read
+    return helper, proceed_write, error_read
 
 
 def _map_ids(pid: int, uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> None:
@@ -161,7 +167,7 @@ def rootless_spec(spec: Spec) -> Spec:
         gid_mappings=gids,
         resources=runtime_spec.Resources(),
     )
-    # The terminal group must be mapped, like any other group.
+    # Drop the `gid=` options: the terminal group that they name may not be mapped.
     mounts = tuple(
         msgspec.structs.replace(mount, options=tuple(opt for opt in mount.options if not opt.startswith("gid=")))
         for mount in spec.mounts

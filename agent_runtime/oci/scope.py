@@ -70,9 +70,12 @@ def properties(settings: Iterable[Setting]) -> list[systemd.Property]:
             unit_properties.append((_CPUSET_PROPERTIES[setting.file], ("ay", _mask(setting.value))))
         elif setting.file == "cpu.max":
             quota, _, period = setting.value.partition(" ")
-            length = int(period or PERIOD_MICROSECONDS)
-            per_second = systemd.NO_LIMIT if quota == "max" else -(-int(quota) * 1_000_000 // length)
-            unit_properties += [("CPUQuotaPerSecUSec", ("t", per_second)), ("CPUQuotaPeriodUSec", ("t", length))]
+            period_microseconds = int(period or PERIOD_MICROSECONDS)
+            per_second = systemd.NO_LIMIT if quota == "max" else -(-int(quota) * 1_000_000 // period_microseconds)
+            unit_properties += [
+                ("CPUQuotaPerSecUSec", ("t", per_second)),
+                ("CPUQuotaPeriodUSec", ("t", period_microseconds)),
+            ]
         elif setting.file == "io.weight" and setting.value.startswith("default "):
             unit_properties.append(("IOWeight", ("t", int(setting.value.removeprefix("default ")))))
     return unit_properties
@@ -101,21 +104,21 @@ def cgroup_path_of(scope: Scope) -> str:
             remedy='Use cgroupfs: "exec-opts": ["native.cgroupdriver=cgroupfs"] for Docker, '
             "--cgroup-manager cgroupfs for podman.",
         )
-    top = ""
+    manager_cgroup = ""
     if scope.of_user:
         with systemd.Manager(of_user=True) as manager:
-            top = manager.cgroup()
-    return f"{top}/{directory_of(scope.slice)}/{scope.name}".strip("/")
+            manager_cgroup = manager.cgroup()
+    return f"{manager_cgroup}/{directory_of(scope.slice)}/{scope.name}".strip("/")
 
 
 @contextmanager
 def started(scope: Scope, resources: Resources) -> Iterator[None]:
     """Create the scope, and keep a process in it during this context. It ends when its last process exits."""
-    wait, end = os.pipe2(os.O_CLOEXEC)
+    read_end, write_end = os.pipe2(os.O_CLOEXEC)
     placeholder = os.fork()
     if placeholder == 0:
-        _run_placeholder(wait, end)
-    os.close(wait)
+        _run_placeholder(read_end, write_end)
+    os.close(read_end)
     try:
         unit_properties: list[systemd.Property] = [
             ("Description", ("s", f"container {scope.name.removesuffix('.scope')}")),
@@ -130,18 +133,18 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
             _start(manager, scope.name, placeholder, unit_properties)
         yield
     finally:
-        os.close(end)
+        os.close(write_end)
         with suppress(ChildProcessError):
             os.waitpid(placeholder, 0)
 
 
-def _run_placeholder(wait: int, end: int) -> None:
+def _run_placeholder(read_end: int, write_end: int) -> None:
     """Stay in the cgroup until the parent closes the pipe or exits."""
     try:
-        os.close(end)
+        os.close(write_end)
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)
-        os.read(wait, 1)
+        os.read(read_end, 1)
     finally:
         os._exit(0)
 

@@ -111,7 +111,7 @@ class StateRoot:
         if (self.directory(container_id) / "state.json").exists():
             return -1
         try:
-            # A creator that was killed between its first two steps has no file yet.
+            # If the creator was killed right after making the directory, the claim file does not exist yet.
             fd = os.open(self._claim_file(container_id), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except FileNotFoundError:
             return -1
@@ -148,7 +148,7 @@ class StateRoot:
         temporary.rename(temporary.with_name("state.json"))
 
     def load(self, container_id: str) -> Container:
-        """Raises NotFound, also for a container that another process is still creating."""
+        """Return a container's state. Raises NotFound if it does not exist, or if another process is still creating it."""
         try:
             if not is_id(container_id):
                 raise FileNotFoundError
@@ -189,7 +189,7 @@ def is_id(text: str) -> bool:
 
 
 def _decode_claim(container_id: str, content: bytes) -> Container:
-    """An empty or torn claim means that its creator had not created anything else yet."""
+    """Decode a claim. An empty or partly written one means that its creator had not created anything else yet."""
     try:
         return msgspec.json.decode(content, type=Container)
     except msgspec.DecodeError:

@@ -1,4 +1,6 @@
-"""Build the first copy of a cluster volume: empty, or from the `local` volume of that name, whose files are kept."""
+"""Build the first copy of a cluster volume. It starts empty, or with the files of the `local` volume of the same name,
+which is left in place.
+"""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing

@@ -28,7 +28,7 @@ from pyswarm.proto.errors import FailedPrecondition
 _RECORD_XATTR = "user.pyswarm"
 """Unlike a file, an attribute can be written when the pool has no space left for data."""
 UNFINISHED: Final = ".new-"
-"""The name prefix of a snapshot whose set is not complete yet."""
+"""The name prefix of a snapshot while the other snapshots that are taken with it are not complete yet."""
 
 
 class VolumeRecord(Struct, frozen=True):
@@ -97,7 +97,7 @@ class VolumeDirectory:
             self.write_record(VolumeRecord(name))
 
     def read_record(self) -> VolumeRecord:
-        """The record is blank while the directory is being created or deleted."""
+        """Return the volume's record, which is empty while the directory is being created or deleted."""
         try:
             return msgspec.json.decode(os.getxattr(self.path, _RECORD_XATTR), type=VolumeRecord)
         except OSError as error:

@@ -44,8 +44,8 @@ class Pool:
         self.storage = storage
         self.root = storage.root
         self._tasks = tasks
-        # A separate thread pool, so that a stalled disk cannot delay container starts, and pulls cannot extend a
-        # freeze.
+        # A separate thread pool, so that a stalled disk cannot delay container starts, and image pulls cannot keep
+        # containers frozen for longer.
         self._threads = ThreadPoolExecutor(_THREADS_MAX, "pool")
         self._is_open = False
         self._is_closed = False
@@ -62,7 +62,7 @@ class Pool:
             return exists
 
     def start_monitors(self) -> None:
-        """Keep an existing pool mounted, large enough, and its quotas correct."""
+        """Start the background tasks that keep an existing pool mounted, grow it, and repair its quotas."""
         if not self._monitors and not self._is_closed:
             checks = ((self._check_space, _SPACE_CHECK_SECONDS), (self._check_quotas, _QUOTA_CHECK_SECONDS))
             self._monitors = [self._tasks.create_task(_repeat(*check), name="volume-pool") for check in checks]
@@ -121,7 +121,7 @@ class Pool:
             await self.on_disk("grow the volume pool", self._ensure_space, extra_bytes)
 
     async def ensure_metadata_space(self) -> None:
-        """Call before work that must also be possible in a full pool."""
+        """Grow the pool if btrfs is short of metadata space. Call before operations that must succeed in a full pool."""
         if await self.open():
             async with self._growing:
                 await self.on_disk("grow the volume pool", self.storage.grow_for_metadata)
@@ -143,7 +143,7 @@ class Pool:
     # Copies
 
     async def find_copy(self, volume: pb.JobVolume) -> StoredCopy | None:
-        """Return the copy `copy_id` if it is complete. It is then durable too."""
+        """Return the copy `volume.copy_id` if it is complete, after syncing it to disk."""
         if (directory := await self.find(volume.pool.volume_id)) is None:
             return None
         return await self.on_disk(f"read volume {volume.name}", _find_copy, directory, volume.copy_id)
@@ -152,7 +152,8 @@ class Pool:
     async def staging(
         self, volume: pb.JobVolume, *, required_bytes: int = 0, backup_id: str = ""
     ) -> AsyncIterator[Staging]:
-        """Yield an empty subvolume that becomes the copy `copy_id` if the block succeeds, unless that exists.
+        """Yield an empty subvolume to fill. If the block succeeds, the subvolume becomes the copy `volume.copy_id`,
+        unless that copy already exists.
 
         `scratch` is outside the subvolume, so files cannot be renamed from one to the other.
         """

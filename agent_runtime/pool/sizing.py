@@ -18,7 +18,7 @@ class PoolSpace(NamedTuple):
 
 
 def growable_bytes(*, disk_bytes: int, disk_free_bytes: int) -> int:
-    """A tenth of the disk is left to the host."""
+    """Return how much the pool may still grow, leaving a tenth of the disk free for the host."""
     return max(0, disk_free_bytes - disk_bytes // 10) // _STEP_BYTES * _STEP_BYTES
 
 

@@ -26,12 +26,14 @@ class _Snapshot(NamedTuple):
 
     @property
     def unfinished(self) -> Path:
-        """Next to the destination, because a read-only subvolume cannot be moved to another directory."""
+        """The temporary path. It is next to the destination, because a read-only subvolume cannot be moved to another
+        directory.
+        """
         return self.destination.with_name(UNFINISHED + self.destination.name)
 
 
 class Snapshotter:
-    """`frozen` is `VolumeFreezer.frozen`."""
+    """Takes snapshots. `frozen` is the context manager that pauses the volumes' containers (`VolumeFreezer.frozen`)."""
 
     def __init__(self, pool: Pool, frozen: Frozen, *, freeze_seconds_max: float = FREEZE_SECONDS_MAX) -> None:
         self._pool = pool

@@ -50,7 +50,7 @@ class PoolStorage(Protocol):
 
 
 class PoolFile:
-    """Mounted in the host's mount namespace, where it outlives the daemon."""
+    """A pool in a file on a loop device. It is mounted in the host's mount namespace, so it outlives the daemon."""
 
     def __init__(self, runtime_directory: Path) -> None:
         self.root = runtime_directory / "pool"

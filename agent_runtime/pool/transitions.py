@@ -1,7 +1,7 @@
-"""Change which copy of a volume is active, and whether it is sealed. Blocking.
+"""Change which copy of a volume is active, and whether it is sealed (read-only during a move). Blocking.
 
-Every step can be repeated after a crash. The record allows mounts only while the copy is writable and has its limit.
-Only an activation in a later epoch lifts a seal. `jobs.py` locks out containers and other jobs.
+Every step can be repeated after a crash. A volume's record allows mounts only while the copy is writable and its size
+limit is set. A seal is removed only by an activation in a later epoch. `jobs.py` locks out containers and other jobs.
 """
 
 from collections.abc import Iterable
@@ -32,7 +32,7 @@ def check_activatable(directory: VolumeDirectory, volume: pb.JobVolume) -> bool:
 def activate(directory: VolumeDirectory, volume: pb.JobVolume, all_volumes: Iterable[VolumeDirectory]) -> None:
     desired = volume.pool
     if directory.read_record().epoch == desired.epoch:
-        return  # a repeated job must not lift a later seal
+        return  # a repeated job must not remove a later seal
     # Mounts find a volume by name, and this node may have missed the removal of an earlier one.
     for other in all_volumes:
         if other != directory and other.read_record().name == volume.name:

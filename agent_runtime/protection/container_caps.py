@@ -64,9 +64,9 @@ class ContainerCaps:
 
     def cap_new(self, container_id: str) -> None:
         """Cap a container outside the parent cgroup before it starts. `enforce` refines the limit. Raises OSError."""
-        top = self._capped_cgroup_of(self._cgroups.path_of(container_id))
+        capped_cgroup = self._capped_cgroup_of(self._cgroups.path_of(container_id))
         for controller in self._controllers:
-            cap, cgroup = self._caps[controller.name], controller.mount / top
+            cap, cgroup = self._caps[controller.name], controller.mount / capped_cgroup
             if cap != UNLIMITED and (limit := controller.read_limit(cgroup)) > cap:
                 others = CgroupUsage(used=controller.used(controller.mount / self._cgroups.parent))
                 controller.write_limit(
@@ -109,23 +109,28 @@ class ContainerCaps:
         self._log_deferral(controller.name, is_deferred=any(limit > cap for limit in limits.values()))
 
     def _ceilings(self, controller: Controller) -> dict[Path, int | None]:
-        """Return the topmost cgroups of ours that hold containers, each with its ceiling if that is known."""
+        """Return the runtime's top-level cgroups that contain containers, each with its configured limit if known."""
         cgroups = self._cgroups
         ceilings: dict[str, int | None] = {cgroups.parent: self._parent_ceilings[controller.name]}
         for container_id, path in cgroups.paths.known.copy().items():
-            top = self._capped_cgroup_of(path)
-            if top == path:
+            capped_cgroup = self._capped_cgroup_of(path)
+            if capped_cgroup == path:
                 limits = self._limits_of(container_id)
-                ceilings[top] = None if limits is None else controller.own_limit(limits)
+                ceilings[capped_cgroup] = None if limits is None else controller.own_limit(limits)
             else:
-                ceilings.setdefault(top, UNLIMITED)
+                ceilings.setdefault(capped_cgroup, UNLIMITED)
         self.cgroup_count = len(ceilings)
-        return {controller.mount / top: ceiling for top, ceiling in ceilings.items()}
+        return {controller.mount / capped_cgroup: ceiling for capped_cgroup, ceiling in ceilings.items()}
 
     def _capped_cgroup_of(self, path: str) -> str:
         """Return the cgroup to limit for a container. Under a user-specified parent, that is the container's own."""
         return next(
-            (top for top in (self._cgroups.parent, self._cgroups.separate_parent) if path.startswith(f"{top}/")), path
+            (
+                capped_cgroup
+                for capped_cgroup in (self._cgroups.parent, self._cgroups.separate_parent)
+                if path.startswith(f"{capped_cgroup}/")
+            ),
+            path,
         )
 
     def _log_deferral(self, resource: str, *, is_deferred: bool) -> None:

@@ -23,10 +23,10 @@ log = get_logger(__name__)
 
 OOM_SCORE_ADJ: Final = -500
 CPU_WEIGHT: Final = 1000
-"""Ten times the default weight, which all containers share. `pyswarmd.service` has the same two values."""
+"""Ten times the default weight, which all containers share. `pyswarmd.service` sets the same weight and OOM score."""
 
 _UNMANAGED = re.compile(r"/|/init|/user\.slice(/user-\d+\.slice(/session-\w+\.scope)?)?").fullmatch
-"""Cgroups that a process is in only by default. `/init` is from `Cgroups.enable_controllers`."""
+"""Matches the cgroups in which a process lands by default. `Cgroups.enable_controllers` creates `/init`."""
 
 
 class DaemonPriority:
@@ -85,7 +85,7 @@ class DaemonPriority:
                 small_files.write_kernel_file(cgroup / "cgroup.procs", b"%d" % pid)
 
     def _is_supervised(self) -> bool:
-        """A manually started runtime changes neither itself nor the other daemons."""
+        """Whether pyswarmd started this runtime. A manually started one does not change the priority of any daemon."""
         return os.getpid() in self._daemon_pids()
 
     def _daemon_pids(self) -> Iterator[int]:
@@ -96,7 +96,7 @@ class DaemonPriority:
                     yield process["pid"]
 
     def _supervisor_pid(self) -> list[int]:
-        """Return pyswarmd's pid, if it listens."""
+        """Return pyswarmd's PID if it is listening on its socket, or an empty list."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
             if client.connect_ex(str(self._paths.supervisor_socket)):
                 return []

@@ -20,8 +20,9 @@ class ContainerExclusion:
     async def without_containers(self, names: Collection[str], *, in_pool: bool = False) -> AsyncIterator[None]:
         """Ensure that no process has the volumes mounted, or mounts them, during the block. Raises Unavailable.
 
-        A start checks `switching` under its container's lock. So it either sees the names, or has finished by the time
-        that lock is taken here. `in_pool` selects the cluster volumes of these names rather than the `local` ones.
+        A container start checks `switching` while it holds the container's lock. So it either sees these volumes there,
+        or has finished by the time that lock is taken here. `in_pool` selects the cluster volumes of these names rather
+        than the `local` ones.
         """
         if busy := self._volumes.switching.intersection(names):
             raise Unavailable(f"another job is changing volume {min(busy)}", remedy="Try again shortly.")
@@ -45,7 +46,8 @@ class ContainerExclusion:
                     f"volume {name} is in use by the running container {entry.record.config.name or container_id}",
                     remedy="Stop that container, then try again.",
                 )
-            # A held container already has its mounts, so discard it. It is prepared again when it starts.
+            # A container that was prepared but not started already has its mounts, so discard its process. It is
+            # prepared again when it starts.
             await self._launcher.discard_held(entry)
             if entry.record.outcome is not None:
-                await entry.cleaned.wait()  # in a shared PID namespace, processes outlive the main one until then
+                await entry.cleaned.wait()  # in a shared PID namespace, other processes may run until the cleanup

@@ -45,7 +45,9 @@ class _Paused(NamedTuple):
 
 
 class VolumeFreezer:
-    """Freezes that concern the same container run one after the other, so that neither thaws it for the other."""
+    """Pauses containers. Freezes that share a container run sequentially, so that one cannot thaw it while the other
+    still needs it frozen.
+    """
 
     def __init__(self, parts: RuntimeComponents, *, seconds_max: float = FREEZE_SECONDS_MAX) -> None:
         self._inventory = parts.inventory
@@ -57,7 +59,8 @@ class VolumeFreezer:
 
     @asynccontextmanager
     async def frozen(self, volume_names: Collection[str]) -> AsyncIterator[Freeze]:
-        """Keep every container from writing to the volumes during the block. Starts of such containers wait.
+        """Keep every container from writing to the volumes during the block. Containers that would write to them cannot
+        start until it ends.
 
         Raises FreezeBroken, at the latest on exit. After the time limit the block is cancelled, and FailedPrecondition
         is raised.
@@ -120,7 +123,9 @@ class VolumeFreezer:
         return [entry for entry in self._inventory if _task_id(entry) in task_ids]
 
     async def _wait_for_stops(self, names: frozenset[str]) -> None:
-        """A container that is frozen while it shuts down would be killed at the end of its grace period."""
+        """Wait for containers that are stopping: if they were frozen, they would be killed when their grace period
+        ends.
+        """
         for entry in self._containers_to_freeze(names):
             if entry.is_stopping:
                 await entry.ended.wait()
@@ -158,7 +163,7 @@ class VolumeFreezer:
         return resumed
 
     async def _thaw(self, entry: Entry, *, is_frozen: bool) -> None:
-        """A failure is only logged, so that the other containers are thawed too."""
+        """Thaw a container. A failure is only logged, so that the other containers are still thawed."""
         try:
             if is_frozen:
                 await self._updater.set_frozen(entry, frozen=False)

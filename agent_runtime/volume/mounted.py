@@ -1,4 +1,4 @@
-"""Keep a volume's file system mounted from its first running container to its last, as Docker does.
+"""Keep a volume's file system mounted for as long as any running container uses it, as Docker does.
 
 Each volume has a lock, and each mount or unmount runs in its own thread, so an unresponsive server blocks only the
 users of its volume. The users are derived from the running containers, so a restarted daemon recovers the same state.
@@ -62,7 +62,9 @@ class MountedVolumes:
         return {name: origin for name, origin in origins.items() if origin.is_mounted}
 
     def adopt(self, running: Mapping[str, Iterable[types.Mount]]) -> None:
-        """Adopt a previous daemon's mounts. Those of running containers, given by id, stay; the rest are unmounted."""
+        """Adopt a previous daemon's mounts. `running` has the mounts of each running container; all other volumes are
+        unmounted.
+        """
         for container_id, mounts in running.items():
             for name in self.volumes_to_mount(mounts):
                 self._holders[name].add(container_id)
@@ -73,7 +75,7 @@ class MountedVolumes:
                 self._start_operation(name, partial(self._unmount, name))
 
     async def hold(self, container_id: str, mounts: Iterable[types.Mount]) -> None:
-        """Create and mount a container's volumes until `release`. Raises SwarmError, and holds none in that case."""
+        """Create a container's volumes, and keep them mounted until `release`. Raises SwarmError, after releasing them."""
         mounts = list(filterfalse(self._volumes.is_in_pool, mounts))
         try:
             for mount in mounts:

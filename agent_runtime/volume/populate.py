@@ -21,7 +21,7 @@ from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_des
 from pyswarm.proto.errors import FailedPrecondition
 
 DEFAULT_MARK: Final = "pyswarm-image"
-"""For volumes to which only one node writes."""
+"""The suffix of the temporary directories in volumes to which only one node writes."""
 
 _OPEN_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
@@ -74,7 +74,8 @@ def finish_move(directory: Path, mark: str) -> bool:
             try:
                 _move_without_replacing(source, directory / name)
             except OSError as error:
-                if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):  # else a container or another node was faster
+                # these mean that a container or another node created it first
+                if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
                     raise
     shutil.rmtree(complete)
     return True

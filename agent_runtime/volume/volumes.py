@@ -77,9 +77,9 @@ class Volumes:
         self._now = now
         self._lock = threading.Lock()
         self._populate_lock = threading.Lock()
-        self._removed = count()
-        # Part of this daemon's temporary names: those of a previous daemon may still be being erased.
-        self._mark = os.urandom(4).hex()
+        self._removal_counter = count()
+        # Makes this daemon's temporary names unique: a previous daemon's directories may not have been erased yet.
+        self._unique_suffix = os.urandom(4).hex()
         self._origins: dict[str, VolumeOrigin] = {}
         """Cached origins of mounted volumes (`mounted.py`), which every container start needs."""
         self.switching: set[str] = set()
@@ -99,8 +99,8 @@ class Volumes:
         return [str(path) for directory in (self.root, self.copies_root()) for path in list_matching(directory, ".*")]
 
     def copies_root(self) -> Path:
-        """Return the directory of `copies/store.py`. Renames do not cross mounts, so it is inside the volumes'
-        directory if that is a separate mount, under a name that no volume can have.
+        """Return the directory that holds volume copies (`copies/store.py`). Renames cannot cross mounts, so if the
+        volumes' directory is a separate mount, the copies are inside it, under a name that no volume can have.
         """
         if self.root.is_symlink() or self.root.is_mount():
             return self.root / "_copies"
@@ -203,7 +203,7 @@ class Volumes:
         self.check_unsealed(name)
         if self.origin_of(name).is_mounted:
             self._remove_mount_point(name)
-        temporary = self.root / f".removed-{self._mark}-{next(self._removed)}"
+        temporary = self.root / f".removed-{self._unique_suffix}-{next(self._removal_counter)}"
         try:
             (self.root / name).rename(temporary)
         except FileNotFoundError:
@@ -273,7 +273,7 @@ class Volumes:
     def _node_mark(self, name: str) -> str:
         """Return an identifier that is unique to this node and stable across daemon restarts."""
         volume = self.find(name)
-        identity = f"{os.uname().nodename} {volume.created_at if volume else self._mark}"
+        identity = f"{os.uname().nodename} {volume.created_at if volume else self._unique_suffix}"
         return f"{zlib.crc32(os.fsencode(identity)):08x}"
 
     def _fill(self, directory: Path, rootfs: int, target: str, *, copy: bool, sync: bool) -> None:
@@ -303,7 +303,7 @@ class Volumes:
         if (existing := self.find(name)) is not None:
             return existing
         volume = Volume(name, self._now(), dict(labels), dict(origin.options), origin.driver)
-        temporary = self.root / f".new-{self._mark}"
+        temporary = self.root / f".new-{self._unique_suffix}"
         self.create_root()
         temporary.mkdir(mode=0o711, exist_ok=True)
         write_volume(temporary, volume)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 BACKUP_TIMEOUT_SECONDS: Final = 700.0
-"""For calls that back up the cluster's state. The leader gives up sooner, with the cause."""
+"""The timeout of calls that back up the cluster's state. The leader times out first, so it can report the cause."""
 
 
 class BackupTargetsClient:
@@ -57,7 +57,7 @@ class TargetBackupsClient:
         return [file async for batch in batches for file in batch.files]
 
     def read_file(self, selector: pb.BackupSelector, path: str) -> AsyncIterator[pb.BackupFileChunk]:
-        """The call has no deadline, as a file can have any size. The leader gives up on a store that stalls."""
+        """Stream a file. There is no deadline, as a file can have any size; the leader times out if the target stalls."""
         return aiter(self._stub.ReadBackupFile(pb.BackupPath(backup=selector, path=path)))
 
     async def set_protection(self, selector: pb.BackupSelector, *, is_protected: bool) -> list[pb.TargetBackup]:

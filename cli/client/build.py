@@ -22,7 +22,7 @@ from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc
 
 _ENTRIES_PER_MESSAGE = 2000
 _QUEUE_SIZE = 8
-_NETWORK_SECONDS = 60.0
+_NETWORK_TIMEOUT_SECONDS = 60.0
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,9 @@ def builder_of(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
 async def build_image(
     settings: Settings, request: pb.BuildRequest, offered: Offered, hear: Callable[[pb.BuildOutput], None]
 ) -> pb.BuildResult:
-    """Pass every output except queries to `hear`. There is no deadline: the call lasts as long as the build steps."""
+    """Run a build, and pass its progress messages to the callback `hear`. There is no deadline, because build steps can
+    take any time.
+    """
     async with runtime_channel(settings, starts=True) as channel, AsyncExitStack() as exit_stack:
         responder = _Responder(settings, offered, exit_stack)
         exit_stack.callback(responder.end)
@@ -159,7 +161,7 @@ class _Responder:
         call = stub.LendNetwork(local_pb2.LendNetworkRequest(network=self._offered.network))
         self._exit_stack.callback(call.cancel)
         try:
-            async with asyncio.timeout(_NETWORK_SECONDS):
+            async with asyncio.timeout(_NETWORK_TIMEOUT_SECONDS):
                 return await anext(aiter(call))
         except (TimeoutError, StopAsyncIteration) as error:
             raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error

@@ -1,4 +1,5 @@
 """Snapshot transfer for moves and standbys (docs/reference/volumes.md).
 
-This package has the steps on one node's pool. `worker/volumes/replication/` orders them and talks to the peer.
+Replication runs in rounds, each of which transfers one snapshot per volume from the primary node to a peer. This
+package implements the steps on one node's pool. `worker/volumes/replication/` runs them in order and talks to the peer.
 """

@@ -1,6 +1,6 @@
-"""Find, keep and delete the snapshots of transfers. Blocking; callers that change a volume hold its lock.
+"""Track and prune the snapshots used for replication. Blocking; callers that change a volume hold its lock.
 
-One file has the state of all volumes, so that one rename commits a round for a whole set.
+The state of all volumes is in one file, so that a single rename commits a replication round for several volumes.
 """
 
 import errno
@@ -58,9 +58,10 @@ class SnapshotCatalog:
         return replica if replica and any(snap.uuid == replica.uuid for snap in list_snapshots(directory)) else None
 
     def commit(self, changes: Mapping[VolumeDirectory, ReplicationState], *, even_if_full: bool = False) -> None:
-        """Store the states atomically and durably, then delete the snapshots that they do not keep.
+        """Store the states atomically and durably, then delete the snapshots that they no longer refer to.
 
-        With `even_if_full`, the states stay in memory if the pool is full. A lost hold only costs a full transfer.
+        With `even_if_full`, the states are only kept in memory if the pool is full. If they are then lost, the worst
+        outcome is a full transfer instead of an incremental one.
         """
         with self._lock:
             states = self._load() | {directory.volume_id: state for directory, state in changes.items()}
@@ -123,7 +124,7 @@ def list_snapshots(directory: VolumeDirectory) -> list[StoredSnapshot]:
 
 
 def snapshot_path(directory: VolumeDirectory, uuid: str) -> Path:
-    """Raises Unavailable if the snapshot is missing, because another round can succeed."""
+    """Return a snapshot's path. If it is missing, raise Unavailable: a later replication round may succeed."""
     for snapshot in list_snapshots(directory):
         if snapshot.uuid == uuid:
             return snapshot.path

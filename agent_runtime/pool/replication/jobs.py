@@ -68,7 +68,9 @@ class ReplicationJobs:
             return await self._promote(volumes) if job.action == pb.VolumeJob.RECEIVE else pb.VolumeJobResult()
 
     async def report(self) -> pb.PoolReport:
-        """Return the pool's report with the replicas' ages. Reports are periodic, so holds also expire here."""
+        """Return the pool's report with the replicas' ages. This is called periodically, so it also deletes the
+        snapshots whose retention (`Hold`) has expired.
+        """
         pool = self._pool
         report = await pool.report()
         if report.volumes:

@@ -1,4 +1,6 @@
-"""The primary's part of a round: choose or take the snapshots that a peer pulls, and their parents."""
+"""The sending side of replication: choose or take the snapshots that a peer will pull, and the parent snapshots for
+incremental transfers.
+"""
 
 import time
 from collections.abc import Collection, Mapping

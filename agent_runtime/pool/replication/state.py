@@ -60,12 +60,14 @@ def without_expired_holds(state: ReplicationState, *, now: float) -> Replication
 
 
 def without_superseded_replica(state: ReplicationState, *, granted_epoch: int) -> ReplicationState:
-    """A replica is obsolete once its own node has been the primary."""
+    """Drop the replica if this node has been the volume's primary since receiving it, which makes it obsolete."""
     return replace(state, replica=None) if state.replica and state.replica.epoch < granted_epoch else state
 
 
 def age_seconds(then: Timestamp, now: Timestamp) -> float | None:
-    """Return the larger age by the monotonic and wall clocks. After a reboot, None if the wall clock went back."""
+    """Return the time since `then` by the monotonic or the wall clock, whichever is longer. Return None if the node has
+    rebooted and its wall clock has gone back.
+    """
     wall_seconds = now.wall_seconds - then.wall_seconds
     if then.boot == now.boot:
         return max(wall_seconds, now.uptime_seconds - then.uptime_seconds)

@@ -47,7 +47,7 @@ class SnapshotStreams:
         """The snapshot appears in the volume's directory only when it is complete and durable."""
         pool, action = self._pool, f"receive volume {transfer.volume.name}"
         directory = await pool.volume(transfer.volume)
-        # An increment's size is unknown. The pool's monitor grows the pool while it arrives.
+        # The size of an incremental stream is unknown, so the pool's monitor grows the pool as the data arrives.
         await pool.ensure_space(max(_FREE_BYTES_MIN, 0 if transfer.parent_uuid else transfer.size_bytes))
         async with pool.scratch() as scratch:
             target = await pool.on_disk(action, _prepare, scratch, directory, transfer.parent_uuid)
@@ -142,5 +142,6 @@ def _publish(target: Path, directory: VolumeDirectory, transfer: pb.SnapshotTran
         )
     destination = directory.snapshot(transfer.snapshot_id) if transfer.snapshot_id else new_snapshot_path(directory)
     if not path_exists(destination):
-        # A read-only subvolume cannot change its directory. A read-only snapshot of it inherits its received UUID.
+        # A read-only subvolume cannot be moved to another directory. Take a read-only snapshot of it instead, which
+        # inherits its received UUID.
         btrfs.snapshot(entries[0], destination, read_only=True)

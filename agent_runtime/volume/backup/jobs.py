@@ -39,10 +39,10 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _PROCESSES_MAX: Final = 2
-"""The limit per job. Each restic process spends half a second on its key, and holds its index in memory."""
+"""The most restic processes per job. Each spends half a second deriving its key, and holds its index in memory."""
 
 WRITE_SECONDS_MAX: Final = 60.0
-"""The longest that a write is assumed to take. One that began earlier than this before a snapshot is complete in it."""
+"""The longest that a write is assumed to take: a snapshot fully contains any write that began this long before it."""
 
 
 class _Source(NamedTuple):
@@ -67,7 +67,9 @@ class _Source(NamedTuple):
 
 
 class VolumeBackups:
-    """`frozen` is `VolumeFreezer.frozen`. Every method raises a SwarmError if the job fails."""
+    """Runs backup jobs. `frozen` pauses the volumes' containers (`VolumeFreezer.frozen`). Every method raises a
+    SwarmError if the job fails.
+    """
 
     def __init__(
         self,
@@ -87,7 +89,9 @@ class VolumeBackups:
         self._snapshotter = snapshotter
 
     async def backup(self, job: pb.VolumeJob) -> pb.VolumeJobResult:
-        """Back up the volumes at one point in time. No draft becomes a backup unless all of them were saved."""
+        """Back up the volumes at one point in time. Each is first saved as a draft snapshot, and the drafts are marked
+        as complete backups only once all of them have been saved.
+        """
         async with AsyncExitStack() as cleanup:
             sources = [await self._open_source(job, volume, cleanup) for volume in job.volumes]
             began_at = time.time()  # the clock that file timestamps use
@@ -222,7 +226,9 @@ def _volume_result(
     backup_id: str = "",
     size_bytes: int = 0,
 ) -> pb.JobVolumeResult:
-    """`protected` is None if the job has not read the markers."""
+    """Build a volume's result. `protected` has the IDs of the protected backups, or is None if the job has not read
+    them.
+    """
     entries = [
         listed_backup(item, target=job.target_name, is_protected=item.id in (protected or ())) for item in backups
     ]

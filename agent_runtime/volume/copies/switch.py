@@ -2,9 +2,9 @@
 
 Each step is durable when it returns, and can be repeated after a crash at any point and after its success.
 
-   <volume>/sealed          the operation that reads the volume, and the copy that the volume is to become
-            activated       the id that this directory had as a copy, which tells the two sides of an exchange apart
-   <copies>/_retired/<id>   nothing more may be retired into this copy, whether or not it exists
+   <volume>/sealed          the ids of the operation that reads the volume and of the copy that it will become
+            activated       the id that this directory had as a copy; tells the new data from the old after a swap
+   <copies>/_retired/<id>   a marker: no volume may be turned into this copy again, even if the copy is gone
 """
 
 from contextlib import suppress
@@ -48,7 +48,7 @@ class VolumeSwitch:
             )
 
     def seal(self, name: str, seal: Seal) -> None:
-        """Replace any earlier seal: a volume has only one operation at a time, so the earlier one has ended."""
+        """Seal a volume, replacing any earlier seal: a volume has only one operation at a time, so that one has ended."""
         self.check_sealable(name)
         directory = self._volumes.root / name
         with suppress(FileExistsError):  # the directory exists only once a container has mounted the volume
@@ -65,7 +65,9 @@ class VolumeSwitch:
             sync_directory(directory)
 
     def copy_to_activate(self, name: str, copy_id: str, replaced_copy_id: str) -> Path | None:
-        """Return the directory that `activate` would make the volume, or None if it has done so. Raises SwarmError."""
+        """Return the copy's directory that `activate` would turn into the volume, or None if the copy is already
+        activated. Raises SwarmError.
+        """
         source = self._copies.path(copy_id)
         replaced = self._copies.path(replaced_copy_id) if replaced_copy_id else None
         if not path_exists(source):
