@@ -46,7 +46,7 @@ class TaskList(Struct, frozen=True):
 class NetworkList(Struct, frozen=True):
     """Networks. `used_ids` are those in use; `views` list what is attached, if that was requested.
 
-    `awaits_upgrade`: not all managers support networks yet, so none can be created.
+    `awaits_upgrade` is true if networks cannot be created because some managers do not support them yet.
     """
 
     networks: tuple[Network, ...] = ()

@@ -19,7 +19,7 @@ CREDENTIALS_VARIABLE: Final = "PYSWARM_CREDENTIALS"
 
 
 class SelectedContext:
-    """The stored context `name`; or, if `credentials` is not None, the value of the variable `name`."""
+    """The selected context: either the stored context `name`, or `credentials` from the environment variable `name`."""
 
     def __init__(self, name: str, credentials: str | None = None) -> None:
         self.name = name

@@ -1,8 +1,8 @@
 """The audit log's records, and their encoding as JSON lines (pure).
 
 A record is an `Origin` and an `Operation` in one JSON object. The manager that creates records encodes both; the
-managers that store them only splice the bytes and add the numbers. That is cheap, and keeps the fields of a newer
-version.
+managers that store them only concatenate the bytes and add record numbers. That is cheap, and preserves any fields that
+a newer version has added.
 """
 
 from collections.abc import Sequence
@@ -41,9 +41,9 @@ class Origin(Actor, frozen=True, omit_defaults=True, gc=False, kw_only=True):
 
 
 class Operation(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What was done to which object. `fields` names the fields that changed.
+    """An action on an object. `fields` names the fields that changed.
 
-    `also` lists the other objects of the same write, except for the last `omitted` ones.
+    `also` lists the other objects that the same write changed, and `omitted` counts those left out of that list.
     """
 
     action: str

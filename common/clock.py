@@ -7,7 +7,7 @@ import time
 from typing import Final, Protocol
 
 JUMP_SECONDS: Final = 2.0
-"""A smaller step of the wall clock is not a jump."""
+"""The wall clock must change by more than this to count as a jump."""
 
 RECHECK_SECONDS: Final = 5.0
 """The longest sleep while waiting for a wall-clock time, because timers do not notice when the clock is set."""

@@ -1,7 +1,7 @@
 """Add wait reasons to a service's progress, and end the wait at the progress deadline (pure).
 
-`convergence.py` ends the wait when a service cannot succeed, and this module when it has stalled. Progress is a
-slot reaching a state, or a part of its image, that it has not reached before, so retrying is not progress. A running
+`convergence.py` ends the wait when a service cannot succeed; this module ends it when the service has stalled. A slot
+makes progress when it reaches a new state or pulls more of its image, so retrying is not progress. A running
 task of a job always counts as progress. During a rolling update the managers apply the deadline to each task and then
 pause or roll back, so only a stall of the whole update is detected here. With the failure action `retry`, the managers
 keep trying, and only the command ends.
@@ -34,14 +34,14 @@ SHOW_AFTER_SECONDS: Final = 2.0
 """A task that stays in one state for less than this is not shown as waiting."""
 
 UPDATE_SLACK_SECONDS: Final = 10.0
-"""Lets the managers act on the deadline first, so that a rollback is followed to its end."""
+"""Extra time that lets the managers act on the deadline first, so that the command can follow their rollback."""
 
 VOLUME_WAIT_SECONDS_MAX: Final = 3600.0
-"""Converting or moving a volume reports no bytes, so it counts as progress for this long."""
+"""Converting or moving a volume reports no progress, so it is assumed to be progressing for this long."""
 
 
 class SlotClock(Struct, frozen=True):
-    """Times are monotonic. `furthest` is the best state, image bytes and unpacked layer of any task of the slot."""
+    """A slot's progress, in monotonic time. `furthest` has its highest task state, bytes pulled and layer unpacked."""
 
     started_at: float
     progressed_at: float
@@ -52,7 +52,7 @@ class SlotClock(Struct, frozen=True):
 
 
 class Clocks(Struct, frozen=True):
-    """`slots` are keyed by name and spec version; `most_done` is the highest count of finished slots.
+    """A service's progress. `slots` is keyed by name and spec version, and `most_done` is the peak of finished slots.
 
     `surplus` counts the slots that are still to be removed, which an ordered service does one at a time.
     """
@@ -74,8 +74,8 @@ def apply_deadline(
 ) -> tuple[Verdict, Clocks | None]:
     """Return the verdict with wait reasons, or a failure once the deadline has passed, and the new clocks.
 
-    `unfinished` names the services that the same command still follows. Each has its own deadline, so the clocks of a
-    service that depends on one do not run yet (None).
+    `unfinished` names the services that the same command is still waiting for. If this service depends on one of them,
+    its own deadline has not started yet, and the returned clocks are None.
     """
     service, progress = observation.service, verdict.progress
     if service is None or progress.outcome is not Convergence.WORKING:
@@ -133,8 +133,8 @@ def _advance(
     surplus = _surplus(service, progress)
     if progress.done > clocks.most_done or surplus < clocks.surplus:
         progressed_at = now
-    most_done = max(clocks.most_done, progress.done)
-    return Clocks(progressed_at, {**clocks.slots, **updated}, most_done, is_job_busy, surplus)
+    max_done = max(clocks.most_done, progress.done)
+    return Clocks(progressed_at, {**clocks.slots, **updated}, max_done, is_job_busy, surplus)
 
 
 def _surplus(service: Service, progress: ServiceProgress) -> int:

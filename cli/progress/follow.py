@@ -1,4 +1,4 @@
-"""Follow services until each has converged or failed: watch, read, evaluate, display. convergence.py decides.
+"""Watch services and display their progress until each has converged or failed, as decided by convergence.py.
 
 Every commit that touches a followed service wakes the loop. Missed or duplicate events are harmless, because the loop
 reads the whole state each time. A lost connection is reopened, with backoff, until a deadline.
@@ -26,8 +26,8 @@ READ_GAP_SECONDS = 0.1
 async def goal_before(client: ControlClient, service_id: str, name: str, *, is_rollback: bool = False) -> Goal:
     """Return a goal for a request that is about to be made, so that earlier failures and updates are ignored."""
     row = (await client.services([service_id]))[0]
-    listed = await client.tasks(service_ids=[service_id])
-    dead = frozenset(task.id for task in listed.tasks if task.state.is_terminal)
+    task_list = await client.tasks(service_ids=[service_id])
+    dead = frozenset(task.id for task in task_list.tasks if task.state.is_terminal)
     return Goal(service_id, name, row.service.update_status, dead, is_rollback)
 
 
@@ -66,7 +66,7 @@ class _Follower:
             try:
                 await self._until_all_converged(changes)
             except SwarmError as error:
-                failure = error  # raised outside: a group would wrap it
+                failure = error  # raised after the task group, which would wrap it in an ExceptionGroup
             finally:
                 pump.cancel()
         if failure is not None:
@@ -153,13 +153,15 @@ async def observe(client: ControlClient, goals: Sequence[Goal], stack: str) -> d
     else:
         rows = [row for goal in goals for row in await _service_or_none(client, goal.service_id)]
     ids = [row.service.id for row in rows]
-    listed = await client.tasks(service_ids=ids) if ids else None
+    task_list = await client.tasks(service_ids=ids) if ids else None
     services = {row.service.id: row for row in rows}
     tasks: dict[str, list[Task]] = {}
-    for task in listed.tasks if listed else ():
+    for task in task_list.tasks if task_list else ():
         tasks.setdefault(task.service_id, []).append(task)
-    hostnames = {node.id: node.description.hostname or node.id for node in listed.nodes.values()} if listed else {}
-    nodes = listed.nodes.values() if listed else ()
+    hostnames = (
+        {node.id: node.description.hostname or node.id for node in task_list.nodes.values()} if task_list else {}
+    )
+    nodes = task_list.nodes.values() if task_list else ()
     lost = frozenset(node.id for node in nodes if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED))
     return {
         goal.service_id: Observation(row.service, row.desired, tuple(tasks.get(goal.service_id, ())), hostnames, lost)

@@ -24,7 +24,7 @@ REMEDY_AFTER_SECONDS: Final = 5.0
 
 _LOGGED_NODES_MAX: Final = 10
 _OTHER_LINES: Final = 7
-"""Terminal rows that are not for nodes: the phase, the count of further nodes, the remedies and the cursor."""
+"""Terminal rows reserved for the phase, the count of omitted nodes, the remedies and the cursor."""
 
 
 class Outcome(Struct, frozen=True):
@@ -34,7 +34,7 @@ class Outcome(Struct, frozen=True):
 
 
 class RotationReporter:
-    """Redraws the progress on a terminal. Elsewhere it prints each line that the last status did not have."""
+    """Redraws the progress on a terminal. Otherwise prints only the lines that are new since the last status."""
 
     def __init__(self, out: TextIO, *, is_quiet: bool, clock: Clock = SYSTEM_CLOCK) -> None:
         self._out = out

@@ -23,7 +23,7 @@ class VolumeMoves:
         self._is_followed = is_followed
         self._show = show
         self._moves: dict[str, VolumeOperation] = {}
-        """By the volume's name."""
+        """The moves in progress, by volume name."""
         self._node_names: dict[str, str] = {}
         self._has_checked = False
 

@@ -19,7 +19,7 @@ POLL_SECONDS = 0.5
 
 
 class WorkInProgress:
-    """Work that the watch does not report and that the managers time out. It is polled, and counts as progress."""
+    """Marks work that is polled because the watch does not report it. It has no deadline here: the managers set one."""
 
 
 class RemainingWork(Struct, frozen=True):
@@ -47,7 +47,7 @@ async def wait_until(
     progressed_at = now()
     while True:
         try:
-            # A new watch reports at once, so the timeout leads to one more check before the wait ends.
+            # A new watch sends an event immediately, so a timeout causes one more check before giving up.
             async with asyncio.timeout(None) as timeout:
                 async for _ in client.watch(kinds=kinds):
                     timeout.reschedule(None)

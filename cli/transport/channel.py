@@ -1,8 +1,8 @@
 """Channels to this node's daemons. A command that has no event loop sends its reads over a blocking socket.
 
-The blocking path has two outcomes: a response, and an error that the daemon raised. In every other case (no daemon, a
+The blocking path handles only a response or an error that the daemon raised. In every other case (no daemon, a
 lost connection, an expired deadline, an unexpected frame) the command moves to the event loop, and grpcio repeats the
-call in the time that is left. So only grpcio reports transport errors, and only calls that are safe to repeat qualify.
+call in the remaining time. Thus only grpcio reports transport errors, and only read-only calls use the blocking path.
 """
 
 import socket

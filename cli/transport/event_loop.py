@@ -30,17 +30,18 @@ def run_on_event_loop(command: Coroutine[Any, Any, T], *, cleanup_seconds: float
     repair_timeouts()
     handles_signals = bool(_TERMINATION_SIGNALS) and threading.current_thread() is threading.main_thread()
     try:
-        with asyncio.Runner(loop_factory=_LateEventLoop if sys.platform == "win32" else None) as runner:
+        with asyncio.Runner(loop_factory=_WindowsEventLoop if sys.platform == "win32" else None) as runner:
             return runner.run(_interruptible(command, cleanup_seconds) if handles_signals else command)
     except ExceptionGroup as group:
         # Report the failure itself, not the TaskGroup around it.
         raise first_error(group) from group
 
 
-class _LateEventLoop(_DefaultLoop):
-    """On Windows, gRPC's thread schedules its events on the loop, and dies with a traceback if the loop is closed.
+class _WindowsEventLoop(_DefaultLoop):
+    """An event loop that ignores callbacks that are scheduled after it has closed.
 
-    The last event of a cancelled call can come that late, and nothing waits for it.
+    On Windows, gRPC's thread can deliver the last event of a cancelled call after the loop has closed, and would then
+    die with a traceback.
     """
 
     def call_soon_threadsafe(
@@ -93,13 +94,13 @@ class _SignalHandler:
         self._release()
 
     def _cancel(self, number: int) -> None:
-        """Runs on the event loop, once the loop is free."""
+        """Cancel the command. This runs on the event loop, so it is delayed while the loop is blocked."""
         self.number = number
         self._release()
         self._task.cancel()
 
     def _set_deadline(self, number: int, _: FrameType | None) -> None:
-        """Runs immediately: the loop may be blocked on output that is not being read, as in `… | less`."""
+        """Start the exit timer. This runs at once, even if the loop is blocked on unread output, as in `… | less`."""
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
         deadline = threading.Timer(self._cleanup_seconds, _force_exit, (number,))
         deadline.daemon = True

@@ -26,16 +26,16 @@ def filter_services(rows: Iterable[ServiceRow], filters: Filters) -> list[Servic
     return sorted(matching, key=lambda row: natural(row.service.spec.name))
 
 
-def filter_tasks(listed: TaskList, filters: Filters) -> TaskList:
+def filter_tasks(tasks: TaskList, filters: Filters) -> TaskList:
     """Return the list with the tasks that match. Raises InvalidArgument for an unknown desired state."""
     check_filter_values(filters)
-    matching = tuple(task for task in listed.tasks if _task_matches(task, listed, filters))
-    return TaskList(matching, listed.revisions, listed.nodes, listed.services)
+    matching = tuple(task for task in tasks.tasks if _task_matches(task, tasks, filters))
+    return TaskList(matching, tasks.revisions, tasks.nodes, tasks.services)
 
 
-def _task_matches(task: Task, listed: TaskList, filters: Filters) -> bool:
-    service, revision = listed.services.get(task.service_id), listed.revisions.get(task.revision_id)
-    node = listed.nodes.get(task.node_id)
+def _task_matches(task: Task, tasks: TaskList, filters: Filters) -> bool:
+    service, revision = tasks.services.get(task.service_id), tasks.revisions.get(task.revision_id)
+    node = tasks.nodes.get(task.node_id)
     node_names = (node.description.hostname, node.spec.name) if node is not None else ()
     is_on_node = filters.exact("node", *node_names) or filters.begins("node", task.node_id)
     return is_on_node and task_matches(task, service, revision, filters, is_alike=False, node=node)

@@ -24,17 +24,17 @@ class LogStyle(Struct, frozen=True):
     details: bool = False
 
 
-def origin_of(task_id: str, listed: TaskList, style: LogStyle, container: str = "") -> str:
+def origin_of(task_id: str, tasks: TaskList, style: LogStyle, container: str = "") -> str:
     """Return the line prefix `service.slot.task@node` or `service.slot/container.task@node`; "" for raw output."""
     if style.raw:
         return ""
-    task = next((t for t in listed.tasks if t.id == task_id), None)
+    task = next((t for t in tasks.tasks if t.id == task_id), None)
     short_id = task_id if style.no_trunc else task_id[:SHORT_ID]
     suffix = f"/{container}" if container else ""
     if task is None:
         return f"{short_id}{suffix}    | "
-    name = task_name(task, listed, no_resolve=style.no_resolve) + suffix
-    node = task.node_id if style.no_resolve else listed.hostname(task.node_id)
+    name = task_name(task, tasks, no_resolve=style.no_resolve) + suffix
+    node = task.node_id if style.no_resolve else tasks.hostname(task.node_id)
     return f"{name if style.no_task_ids else f'{name}.{short_id}'}@{node}    | "
 
 

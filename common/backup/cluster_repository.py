@@ -39,7 +39,7 @@ class ClusterRepository:
         self._restic = Restic(Repository(url, CLUSTER_REPOSITORY, password, credentials))
 
     async def check_owner(self, cluster_id: str, *, may_initialize: bool = False) -> ResticSnapshot | None:
-        """Refuse a repository of another cluster or another key. Return its latest backup, if it has one."""
+        """Return the latest backup, if any. Raises if the repository belongs to another cluster or uses another key."""
         with self._explaining_errors():
             backups = await (self._restic.ensure_exists() if may_initialize else self._restic.snapshots())
         if backups and (owner := (await self._source_of(backups[-1])).cluster_id) != cluster_id:
@@ -51,9 +51,9 @@ class ClusterRepository:
         return backups[-1] if backups else None
 
     async def upload(self, directory: Path, source: BackupSource, *, is_manual: bool = False) -> None:
-        """Back up BACKUP_FILE in `directory` and apply the retention, unless a user has asked for this backup.
+        """Upload BACKUP_FILE from `directory`. Unless `is_manual` is set, also apply the retention policy.
 
-        The first backup of a day also frees space.
+        The first backup of each day also prunes the repository.
         """
         previous = await self.check_owner(source.cluster_id)
         await asyncio.to_thread((directory / SOURCE_FILE).write_bytes, msgspec.json.encode(source))

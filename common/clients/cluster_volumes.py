@@ -29,7 +29,7 @@ class ClusterVolumesClient:
         return next((info for info in await self._list() if info.volume.id == name), None) if name.isalnum() else None
 
     async def list_or_warn(self) -> tuple[list[ClusterVolumeInfo], list[str]]:
-        """Return all volumes, or else a warning: a node's own volumes must be listed even without a leader."""
+        """Return the volumes, or a warning if the call fails, so that local volumes can be listed without a leader."""
         try:
             return await self._list(timeout_seconds=_OPTIONAL_CALL_SECONDS), []
         except SwarmError as error:

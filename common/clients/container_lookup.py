@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pyswarm.common.clients.task_lookup import TaskMatch
 
 MANAGER_TIMEOUT_SECONDS: Final = 2.0
-"""Local containers must stay usable without a quorum."""
+"""Short, because commands on local containers must still work when the managers have no quorum."""
 _ID: Final = re.compile(r"/?(?:[0-9a-z]{12,25}|[0-9a-f]{12,64})")
 """Matches an id, or a prefix that is at least as long as the short ids in tables."""
 
@@ -76,7 +76,7 @@ async def resolve_bounds(filters: Filters, find_id: FindId) -> Filters:
 
 
 async def add_current_ids(filters: Filters, key: str, find_id: FindId) -> Filters:
-    """Add the current ids of an event filter's task names, because events do not carry every form of a name."""
+    """Resolve the task names in an event filter and add their ids, because events do not carry every form of a name."""
     for reference in filter(service_in, filters.values(key)):
         with suppress(NotFound, InvalidArgument):  # a past or future container can still match events by name
             filters = filters.adding(key, await find_id(reference))

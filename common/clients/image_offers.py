@@ -28,7 +28,7 @@ class ResolvedImage(Struct, frozen=True):
 
 
 class ImageOffers:
-    """`runtime` is a channel to the runtime of node `node_id` (None off a node), `manager` one to a manager."""
+    """`runtime` and `manager` are gRPC channels. `runtime` is None if this machine is not a node."""
 
     def __init__(self, *, runtime: Any, manager: Any, node_id: str) -> None:
         self._runtime = runtime
@@ -49,7 +49,7 @@ class ImageOffers:
         return await self._cluster.PushClusterImage(request)
 
     async def lookup(self, name: str) -> tuple[pb.ClusterImageStatus | None, pb.ImageOffer | None]:
-        """Return the cluster's image of this name, and this node's if it did not come from a registry."""
+        """Return the cluster's image with this name, and this node's image unless it was pulled from a registry."""
         cluster_image = offer = None
         # Older daemons lack these RPCs. Any other failure will also fail the calls that follow.
         with suppress(SwarmError):
@@ -60,7 +60,7 @@ class ImageOffers:
         return cluster_image, offer if offer is not None and offer.is_own else None
 
     async def stored_architecture(self, image: str) -> str | None:
-        """Return the architecture of a reference with a digest, as in `ResolvedImage`; None for no cluster image."""
+        """Return the architecture of a cluster image, "" if it is unknown, or None if the cluster lacks the image."""
         with suppress(SwarmError):  # as in `lookup`
             response = await self._cluster.ListClusterImages(pb.ListClusterImagesRequest(name=image))
             return next((entry.architecture for entry in response.images), None)

@@ -1,7 +1,7 @@
 """Pin a service's images to digests when the service is created or updated. Shared by the CLI and the engine.
 
-All replicas then run the same image, whenever and wherever they start, and writing a service again after its tag has
-moved is an update. This node's runtime queries the registry, because it knows how to reach it. If that fails, the user
+All replicas then run the same image, whenever and wherever they start, and deploying again after the tag has moved
+triggers an update. This node's runtime queries the registry, because it knows how to reach it. If that fails, the user
 gets a warning and the command continues. Cluster images take precedence over the registry's, and an image that only
 this node has becomes a cluster image (image_offers.py). The images' platforms are recorded with their digests, by the
 rules of common/rules/platforms.py.
@@ -58,7 +58,7 @@ class ImagePinner:
     """`open_runtime` yields a channel to this node's runtime, and `manager` is a channel to a manager.
 
     For a client that is not on a node, `open_runtime` yields None, and the leader queries the registries.
-    `logins`, by registry, are tried first, then this node's, then those that the managers store.
+    Credentials are tried in this order: `logins` (keyed by registry), this node's logins, and the managers' logins.
     """
 
     def __init__(

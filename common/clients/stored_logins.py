@@ -11,7 +11,7 @@ LOGIN_NOT_STORED: Final = (
     "the registry login was not stored, because not all managers are upgraded: upgrade them and repeat the command, "
     "or run `pyswarm login` on each node"
 )
-"""Only a warning: earlier releases accepted `--with-registry-auth`, and deploys must work during an upgrade."""
+"""This is only a warning, because deploys with `--with-registry-auth` must keep working during an upgrade."""
 
 _TIMEOUT_SECONDS: Final = 30.0
 

@@ -30,7 +30,7 @@ async def find_task(
     response = await _possible_tasks(reference, list_tasks)
     if not response.tasks:
         return None
-    # The lists for workers come without nodes.
+    # Responses to workers do not include the nodes.
     node_messages = response.nodes or (await list_nodes(pb.ListNodesRequest())).nodes
     tasks = {message.id: from_message(message, Task) for message in response.tasks}
     node_ids = {task.node_id for task in tasks.values()}
@@ -48,7 +48,7 @@ async def find_task(
         for task in tasks.values()
     ]
     match = resolve(reference, candidates)
-    # The last spelling is the one that `service ps` shows: the node's name, else its hostname, else its id.
+    # The last of `match.nodes` is what `service ps` shows: the node's name, or else its hostname or id.
     return match and TaskMatch(tasks[match.id], match.name, match.nodes[-1] if match.nodes else "")
 
 

@@ -1,7 +1,7 @@
 """Parse a daemon's command line. Standard library only.
 
-pyswarmd and systemd pass at most `--root ROOT`. Only other command lines load argparse, which would keep 0.4 MB of each
-daemon's memory.
+pyswarmd and systemd pass at most `--root ROOT`. That case is parsed by hand, because importing argparse would add
+0.4 MB to each daemon's memory.
 """
 
 import sys

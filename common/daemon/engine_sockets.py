@@ -19,6 +19,7 @@ from pyswarm.common.procfs import read_mountinfo
 UNIX: Final = "unix"
 TCP: Final = "tcp"
 HANDOVER: Final = "door"
+"""The name of the handover socket. Other releases send and expect this value, so it cannot change."""
 
 FIRST_DESCRIPTOR: Final = 3
 """The first inherited socket descriptor, as in sd_listen_fds(3)."""
@@ -90,5 +91,5 @@ def is_mounted(file: Path) -> bool:
 
 
 def _is_same_file(process: Path, mount_point: str, file: Path) -> bool:
-    """Paths alone are ambiguous: on a tmpfs of its own, every node's socket is `/docker.sock`."""
+    """Compare inodes, because paths are ambiguous: on its own tmpfs, every node's socket is `/docker.sock`."""
     return os.path.samefile(file, f"{process}/root{mount_point}")

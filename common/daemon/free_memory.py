@@ -12,7 +12,7 @@ from collections.abc import Callable
 CHECK_SECONDS = 2.0
 
 WORK_SECONDS = 0.02
-"""A process is idle if it used less CPU time than this between checks, and is trimmed after using this much."""
+"""The CPU time that counts as work. The heap is trimmed after this much work, once a check interval uses less."""
 
 
 def trim_heap() -> None:

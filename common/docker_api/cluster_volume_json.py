@@ -52,7 +52,7 @@ class ClusterVolumeInfo(NamedTuple):
         return self.cluster.options.get("availability") or "active"
 
     def matches(self, filters: Filters) -> bool:
-        """A cluster volume is never dangling: scripts remove what that filter lists, in place of `prune`."""
+        """Apply the filters. A cluster volume is never dangling, because scripts delete the volumes that are."""
         return (
             not filters.flag("dangling")
             and filters.exact("driver", CLUSTER)

@@ -31,8 +31,8 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 Json = dict[str, Any]
 
 STORAGE_DRIVER: Final = "overlay2"
-_ETC: Final = {"ResolvConfPath": "resolv.conf", "HostnamePath": "hostname", "HostsPath": "hosts"}
-_FLAT: Final = {
+_ETC_FILES: Final = {"ResolvConfPath": "resolv.conf", "HostnamePath": "hostname", "HostsPath": "hosts"}
+_BRIDGE_FIELDS: Final = {
     "EndpointID": "", "Gateway": "", "GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0, "IPAddress": "",
     "IPPrefixLen": 0, "IPv6Gateway": "", "MacAddress": "",
 }  # fmt: skip
@@ -53,7 +53,9 @@ def inspect_json(
         "Args": list(container.command[1:]),
         "State": _state(container, record.state),
         "Image": container.image_id,
-        **{field: container.etc_directory and f"{container.etc_directory}/{name}" for field, name in _ETC.items()},
+        **{
+            field: container.etc_directory and f"{container.etc_directory}/{name}" for field, name in _ETC_FILES.items()
+        },
         "LogPath": "",
         "Name": f"/{record.name}",
         "RestartCount": record.standalone.restart_count + record.has_unhandled_restart,
@@ -118,7 +120,7 @@ def spec_of(record: ContainerView) -> StandaloneSpec:
 
 
 def _mounts(container: pb.Container, host: JsonObject | None) -> list[Json]:
-    """`Mode` is what followed the second colon of `-v`. A tmpfs is shown if it was asked for in `Mounts`."""
+    """Return `Mounts`. `Mode` holds the options of `-v`. A tmpfs is listed only if it was requested in `Mounts`."""
     result = mounts_json(container)
     if host is None:
         return result
@@ -233,7 +235,7 @@ def _network_settings(record: ContainerView, image: Mapping[str, Any], version: 
     is_up = record.state in ("running", "paused")
     networks = networks_json(record, version, is_up=is_up)
     ports = open_ports(record, image.get("ExposedPorts") or ()) if is_up else {}
-    bridge = networks.get("bridge", _FLAT)
+    bridge = networks.get("bridge", _BRIDGE_FIELDS)
     return {
         "Bridge": "",
         "SandboxID": record.id if is_up else "",
@@ -247,6 +249,6 @@ def _network_settings(record: ContainerView, image: Mapping[str, Any], version: 
         "LinkLocalIPv6PrefixLen": 0,
         "SecondaryIPAddresses": None,
         "SecondaryIPv6Addresses": None,
-        **{name: bridge[name] for name in _FLAT},
+        **{name: bridge[name] for name in _BRIDGE_FIELDS},
         "Networks": networks,
     }

@@ -36,7 +36,7 @@ FILTERS: Final = (
 NEED_IMAGES: Final = ("ancestor", "expose", "label", "label!")
 NEED_WORKER: Final = ("expose", "network", "publish")
 """The filters that read the images' details, and those that read the worker's records."""
-_HEALTHS: Final = ("starting", "healthy", "unhealthy", "none")
+_HEALTH_STATES: Final = ("starting", "healthy", "unhealthy", "none")
 _NO_IMAGE: Final = pb.Image()
 
 
@@ -103,7 +103,7 @@ def _ports(ports: Mapping[str, Sequence[tuple[str, int]]]) -> list[Json]:
     entries = []
     for key, published in ports.items():
         number, _, protocol = key.partition("/")
-        if private := whole_number(number, most=65535):  # an image may expose anything
+        if private := whole_number(number, most=65535):  # an image's ExposedPorts may be malformed
             port = {"PrivatePort": private, "Type": protocol}
             entries += [{"IP": address, "PublicPort": public, **port} for address, public in published] or [port]
     return entries
@@ -125,9 +125,9 @@ def _status(filters: Filters, *_: object) -> _Test:
 
 def _health(filters: Filters, *_: object) -> _Test:
     for value in filters.values("health"):
-        if value not in _HEALTHS:
+        if value not in _HEALTH_STATES:
             raise InvalidArgument(
-                f"Unrecognised filter value for health: {value}", remedy=f"Use {', '.join(_HEALTHS)}."
+                f"Unrecognised filter value for health: {value}", remedy=f"Use {', '.join(_HEALTH_STATES)}."
             )
     return lambda record: filters.exact("health", record.container.health.status or "none")
 
@@ -145,10 +145,12 @@ def _is_task(filters: Filters, *_: object) -> _Test:
 
 
 def _ancestor(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
-    """An image's descendants are those that begin with all its layers."""
+    """Match containers of an image or its descendants: the images whose layers start with all of its layers."""
     ancestors = [find_image(value, images.values()) for value in filters.values("ancestor")]
-    tops = {chain for image in ancestors for chain in image.details.chains[-1:]}
-    ids = {image.id for image in ancestors} | {id for id, item in images.items() if tops & {*item.details.chains[:-1]}}
+    top_layers = {chain for image in ancestors for chain in image.details.chains[-1:]}
+    ids = {image.id for image in ancestors} | {
+        id for id, item in images.items() if top_layers & {*item.details.chains[:-1]}
+    }
     # An image that a task pulled as TAG@DIGEST is not stored under the tag.
     unknown = {value for value, image in zip(filters.values("ancestor"), ancestors, strict=True) if not image.id}
     return lambda item: item.container.image_id in ids or without_digest(item.container.config.image) in unknown

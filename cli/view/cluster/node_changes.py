@@ -14,10 +14,10 @@ from pyswarm.proto.model.spec import NodeSpec, ServiceSpec, mounts_of
 from pyswarm.proto.model.states import Availability, NodeState, TaskState, VolumePolicy
 
 
-def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, nodes: Sequence[Node]) -> Iterator[str]:
+def stranded_service_warnings(node: Node, spec: NodeSpec, tasks: TaskList, nodes: Sequence[Node]) -> Iterator[str]:
     """Yield a warning for each service that the new spec evicts and that has no other node or leaves data behind.
 
-    `listed` has the node's tasks. Resources are not checked, so other services may also be unable to run elsewhere.
+    `tasks` has the node's tasks. Resources are not checked, so other services may also be unable to run elsewhere.
     """
     changed, name = _with_spec(node, spec), node_name(node)
     others = [
@@ -25,8 +25,8 @@ def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, node
         for item in nodes
         if item.id != node.id and item.spec.availability is Availability.ACTIVE and item.status.state is NodeState.READY
     ]
-    running_ids = {task.service_id for task in listed.tasks if task.is_live and task.state is TaskState.RUNNING}
-    services = [service.spec for id, service in listed.services.items() if id in running_ids]
+    running_ids = {task.service_id for task in tasks.tasks if task.is_live and task.state is TaskState.RUNNING}
+    services = [service.spec for id, service in tasks.services.items() if id in running_ids]
     for service in sorted(services, key=lambda item: item.name):
         constraints = service.task_template.placement.constraints
         if spec.availability is Availability.DRAIN and node.spec.availability is not Availability.DRAIN:

@@ -25,7 +25,7 @@ _WARNINGS_SHOWN = 10
 
 
 def node_columns(nodes: Sequence[Node]) -> tuple[Column, ...]:
-    """Return Docker's columns, then one for the platform if the nodes differ in it, and one for any conditions."""
+    """Return Docker's columns, plus PLATFORM if the nodes' platforms differ and CONDITIONS if any node has one."""
     columns: tuple[Column, ...] = NODE_COLUMNS
     if len({node_platform(node) for node in nodes} - {""}) > 1:
         columns += (column("PLATFORM", "Platform"),)
@@ -114,7 +114,7 @@ def node_fields(node: Node) -> list[Field]:
 
 
 def node_warnings(nodes: Sequence[Node]) -> list[str]:
-    """Return held evictions, and the first few conditions, network problems (of ready nodes) and role changes."""
+    """Return the first few warnings about silent nodes, node conditions, network problems and pending role changes."""
     ready = [node for node in nodes if node.status.state is NodeState.READY]
     warnings = silent_node_warnings(nodes)
     warnings += [
@@ -128,7 +128,7 @@ def node_warnings(nodes: Sequence[Node]) -> list[str]:
 
 
 def pending_role_change(node: Node) -> str:
-    """Return what the node's role waits for, with a remedy; "" if it has the role in its spec."""
+    """Describe the node's pending role change, with a remedy. Return "" if there is none."""
     name = node.description.hostname or node.id
     if node.spec.role is Role.MANAGER and node.manager_status is None:
         return (

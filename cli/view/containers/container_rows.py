@@ -66,7 +66,7 @@ def container_rows(
     no_trunc: bool = False,
     sizes: Mapping[str, int] = MappingProxyType({}),
 ) -> list[Row]:
-    """Return one row for each container, the newest first. `sizes`: bytes on the disk by id, where they are known."""
+    """Return one row for each container, newest first. `sizes` maps container ids to their disk usage in bytes."""
     newest_first = sorted(containers, key=lambda c: (-c.created_at, c.id))
     return [
         {**_row(container, now, no_trunc), "Size": size(sizes.get(container.id, 0), 4)} for container in newest_first

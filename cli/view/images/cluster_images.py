@@ -19,7 +19,7 @@ COLUMNS = (
 
 
 def cluster_image_rows(images: Sequence[pb.ClusterImageStatus], *, now: float, full_digest: bool) -> list[Row]:
-    """Return a row for each image, the latest first. Its id is what `image rm --cluster` takes."""
+    """Return a row for each image, newest first. The row's ID is the reference that `image rm --cluster` accepts."""
     return [
         _row(image, now, full_digest) for image in sorted(images, key=lambda item: (-item.pushed_at, item.reference))
     ]

@@ -13,7 +13,10 @@ _SETTING = "images.remove-above-percent in config.toml"
 
 
 class GcPlan(Struct, frozen=True):
-    """Keyed by image id. `freed_bytes` is in removal order; `keep_reasons` says why the other images are kept."""
+    """The garbage collector's plan. It starts removing images when the disk is `mark_percent` full.
+
+    The mappings are keyed by image id. `freed_bytes` is in removal order, and `keep_reasons` covers the other images.
+    """
 
     mark_percent: int
     used_bytes: int

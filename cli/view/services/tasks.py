@@ -26,16 +26,16 @@ _REASON_LENGTH = 80
 _HISTORY = " \\_ "
 
 
-def task_rows(listed: TaskList, *, now: float, no_trunc: bool = False, no_resolve: bool = False) -> list[Row]:
+def task_rows(task_list: TaskList, *, now: float, no_trunc: bool = False, no_resolve: bool = False) -> list[Row]:
     """Return the tasks as rows, in the order of their names; a slot's older tasks follow its newest."""
     rows: list[Row] = []
     previous = ""
-    update_waits = _update_waits(listed)
-    for task in sorted(listed.tasks, key=lambda t: (natural(task_name(t, listed)), -t.created_at, t.id)):
-        name = task_name(task, listed, no_resolve=no_resolve)
-        row = _row(task, _HISTORY + name if name == previous else name, listed, now, no_trunc, no_resolve)
+    update_waits = _update_waits(task_list)
+    for task in sorted(task_list.tasks, key=lambda t: (natural(task_name(t, task_list)), -t.created_at, t.id)):
+        name = task_name(task, task_list, no_resolve=no_resolve)
+        row = _row(task, _HISTORY + name if name == previous else name, task_list, now, no_trunc, no_resolve)
         reason, update_wait = wait_reason(task, with_detail=no_trunc), update_waits.get(task.id, "")
-        if reason and update_wait and is_retrying(listed.services[task.service_id]):
+        if reason and update_wait and is_retrying(task_list.services[task.service_id]):
             reason = f"{reason}; the update is {update_wait}"
         if reason := reason or update_wait:
             row = {**row, "CurrentState": f"{row['CurrentState']} ({reason if no_trunc else _shortened(reason)})"}
@@ -44,10 +44,10 @@ def task_rows(listed: TaskList, *, now: float, no_trunc: bool = False, no_resolv
     return rows
 
 
-def task_name(task: Task, listed: TaskList, *, no_resolve: bool = False) -> str:
+def task_name(task: Task, task_list: TaskList, *, no_resolve: bool = False) -> str:
     """Return `<service>.<slot>`, or `<service>.<node id>` for a task of a global service."""
-    service = listed.services.get(task.service_id)
-    revision = listed.revisions.get(task.revision_id)
+    service = task_list.services.get(task.service_id)
+    revision = task_list.revisions.get(task.revision_id)
     name = service.spec.name if service else revision.service_name if revision else ""
     return f"{task.service_id if no_resolve else name or task.service_id}.{task.slot or task.node_id}"
 
@@ -56,16 +56,16 @@ def state_name(state: TaskState) -> str:
     return state.name.title()
 
 
-def _update_waits(listed: TaskList) -> dict[str, str]:
+def _update_waits(task_list: TaskList) -> dict[str, str]:
     """Return what each rolling update is waiting for, by the id of the task that it has started last."""
     live: dict[str, list[Task]] = {}
-    for task in listed.tasks:
-        if task.is_live and task.service_id in listed.services:
+    for task in task_list.tasks:
+        if task.is_live and task.service_id in task_list.services:
             live.setdefault(task.service_id, []).append(task)
     return {
         max(tasks, key=lambda task: (task.spec_version, task.status.timestamp)).id: reason
         for service_id, tasks in live.items()
-        if (reason := update_wait_reason(listed.services[service_id], tasks))
+        if (reason := update_wait_reason(task_list.services[service_id], tasks))
     }
 
 
@@ -75,24 +75,24 @@ def _shortened(reason: str) -> str:
     return reason if len(reason) <= _REASON_LENGTH else f"{reason[: half - 1]}…{reason[-half:]}"
 
 
-def _row(task: Task, name: str, listed: TaskList, now: float, no_trunc: bool, no_resolve: bool) -> Row:
+def _row(task: Task, name: str, task_list: TaskList, now: float, no_trunc: bool, no_resolve: bool) -> Row:
     error = task_error(task)
     if len(error) > _ERROR_LENGTH and not no_trunc:
         error = error[: _ERROR_LENGTH - 1] + "…"
     return {
         "ID": task.id if no_trunc else task.id[:SHORT_ID],
         "Name": name,
-        "Image": listed.image(task) if no_trunc else without_digest(listed.image(task)),
-        "Node": task.node_id if no_resolve else listed.hostname(task.node_id),
+        "Image": task_list.image(task) if no_trunc else without_digest(task_list.image(task)),
+        "Node": task.node_id if no_resolve else task_list.hostname(task.node_id),
         "DesiredState": state_name(task.desired_state),
         "CurrentState": f"{state_name(task.state)} {ago(task.status.timestamp or task.created_at, now)}",
         "Error": f'"{error}"' if error else "",
-        "Ports": _host_ports(task, listed),
+        "Ports": _host_ports(task, task_list),
     }
 
 
-def _host_ports(task: Task, listed: TaskList) -> str:
-    revision = listed.revisions.get(task.revision_id)
+def _host_ports(task: Task, task_list: TaskList) -> str:
+    revision = task_list.revisions.get(task.revision_id)
     if revision is None or task.state is not TaskState.RUNNING:
         return ""
     ports = with_host_ports(revision.ports, task.status.host_ports)

@@ -27,7 +27,7 @@ class BackupProblem(NamedTuple):
 
 
 def backup_problems(overview: BackupOverview) -> Iterator[BackupProblem]:
-    """A paused target is one problem, however many volumes use it."""
+    """Yield the backup problems. A paused target is reported once, not for each volume that uses it."""
     for target in overview.targets:
         if target.is_paused:
             message = f"nothing is backed up to it. `pyswarm volume target resume {target.id}` resumes it."

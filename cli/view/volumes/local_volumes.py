@@ -15,7 +15,7 @@ VOLUME_COLUMNS = (column("DRIVER", "Driver"), column("VOLUME NAME", "Name"))
 class StoredVolume(Struct, frozen=True):
     """A volume on this node, as its runtime reports it. `containers` are those that use it.
 
-    `target`: the mount point, if the volume belongs to one container.
+    `target` is the mount point of an anonymous volume, which belongs to one container.
     """
 
     name: str

@@ -83,7 +83,7 @@ def with_managed_volumes(
 
 
 def _lost_volume_row(report: VolumeReport, node_names: Mapping[str, str], filters: Filters) -> Row | None:
-    """Only its node knows a volume's labels and users, so it matches no filter on those."""
+    """Return the row of a lost volume. Its labels and users are unknown, so filters on them never match."""
     volume, node_id = runtime_pb2.Volume(name=report.volume.name), report.volume.node_id
     if filters.values("service") or filters.values("dangling") or not list(filter_volumes([volume], filters)):
         return None

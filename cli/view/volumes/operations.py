@@ -183,7 +183,7 @@ def _is_data_missing(report: VolumeReport) -> bool:
 
 
 def _describe_source(report: VolumeReport, id: str, now: float) -> str:
-    """Describe entry `id`, or the latest backup: the repository may have a newer one than a restored cluster lists."""
+    """Describe entry `id`, or else the latest backup. After a cluster restore, the repository may have a newer one."""
     if id:
         entry = select_history_entry(report.volume, id)
         return f"backup {id}" if entry is None else describe_entry(entry, now)

@@ -1,6 +1,6 @@
 """Report the copies that moves and restores have kept, for `doctor`, `volume ls` and `system df --nodes` (pure).
 
-Only the copy of a cluster volume's move expires. Others may hold unique writes, so only the user deletes them.
+Only a copy left by moving a cluster volume expires. The others may hold unique data, so the user must delete them.
 """
 
 from collections.abc import Iterable
@@ -18,7 +18,7 @@ KEEP_REMEDY: Final = "The volume's own data is not usable now, so a copy may be 
 
 
 class CopiesNotice(NamedTuple):
-    """`is_old`: a copy has probably been forgotten, and the volume works without it."""
+    """A notice about retained copies. `is_old` is true if a copy is no longer needed and was probably forgotten."""
 
     message: str
     remedy: str
@@ -26,7 +26,7 @@ class CopiesNotice(NamedTuple):
 
 
 def copies_notice(report: VolumeReport, *, now: float) -> CopiesNotice | None:
-    """Leave out the copies that are about to expire, and diverged ones, which the managers report as a problem."""
+    """Describe a volume's copies, except for expiring ones and diverged ones, which the managers report separately."""
     copies = [copy for copy in report.retained_copies if copy.expires_at < now and not copy.is_diverged]
     if not copies:
         return None

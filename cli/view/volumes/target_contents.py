@@ -100,7 +100,7 @@ def protection_line(entry: pb.TargetBackup, *, now: float) -> str:
 
 
 def ownership_hint(file: pb.BackupFile) -> str:
-    """A program that cannot read the file may fail to restart, and `service cp` needs a running task to fix that."""
+    """Remind the user to set the owner and mode. A task that cannot read the file may fail to start again."""
     return (
         f"In the volume it had the owner {file.uid}:{file.gid} and the mode {file.permissions:04o}. "
         "Set both before you put it back: `pyswarm service cp` copies those of the local file."

@@ -59,7 +59,10 @@ def task_matches(
     is_alike: bool,
     node: Node | None = None,
 ) -> bool:
-    """The managers apply the service and node filters. `is_alike`: the task runs the same spec as current tasks."""
+    """Apply the filters except for service and node, which the managers apply.
+
+    `is_alike` is true if the task has an older spec version that is equivalent to the current one.
+    """
     name = service.spec.name if service is not None else revision.service_name if revision is not None else ""
     is_current = service is not None and task.spec_version == service.spec_version
     return (

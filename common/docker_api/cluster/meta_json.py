@@ -1,4 +1,4 @@
-"""The metadata fields that all cluster objects share in Docker's JSON, and omission of empty fields."""
+"""Helpers for Docker's JSON: the metadata fields that all cluster objects share, and dropping empty fields."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any

@@ -54,8 +54,8 @@ def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tu
     _refuse_unsupported(host)
     for member in ATTACHED:
         body.flag(member)
-    body.flag("ArgsEscaped")  # for Windows; only inspect shows it
-    body.texts("OnBuild")  # for a later commit
+    body.flag("ArgsEscaped")  # validated only: it applies to Windows, and inspect echoes it
+    body.texts("OnBuild")  # validated only: a later `commit` reads it
     endpoints, ports, warnings = endpoints_of(body, version), port_bindings(host), limit_warnings(host, version)
     is_on_node = endpoints[0].network == OF_THE_NODE
     if ports and is_on_node:

@@ -26,7 +26,7 @@ TUNED: Final = {
     "MemoryReservation": "memory_reservation_bytes",
     "BlkioWeight": "blkio_weight",
 }
-"""Docker's names of the numbers in `Tuning`."""
+"""Maps Docker's field names to the numeric fields of `Tuning`."""
 
 
 def limits_of(host: JsonObject) -> Resources:

@@ -59,5 +59,5 @@ def _mount(request: JsonObject, version: tuple[int, int]) -> Mount:
     for needed in ("Target", "Source") if kind is MountType.BIND else ("Target",):
         if not request.text(needed):
             raise InvalidArgument(f"{error_prefix}: field {needed} must not be empty", remedy="Use an absolute path.")
-    request.text("Consistency")  # for desktops: it has no effect on Linux
+    request.text("Consistency")  # validated only: it is for Docker Desktop and has no effect on Linux
     return read_mount(kind, request)
