@@ -1,8 +1,8 @@
 """Mask the names of other stacks' objects where they are inserted into messages.
 
 A decider sees the whole cluster and does not know who will read its errors and warnings, so it passes every name that
-may belong to another stack through `shown`. The API sets the reader (`Rights.masking_errors`). Masking must affect only
-the text of a response: never base a decision on the result of `shown`, and never store or cache it.
+may belong to another stack through `shown`. The API sets the reader (`Rights.masking_errors`).
+Masking must affect only the text of a response: never base a decision on a masked name, and never store or cache it.
 """
 
 from collections.abc import Callable

@@ -4,7 +4,7 @@ from bisect import bisect_left
 from typing import Final
 
 BOUNDS_SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
-"""Each bucket's inclusive upper bound. An alert compares with 0.1, which is exact only while that is a bound."""
+"""Each bucket's inclusive upper bound. Keep 0.1 in the list: an alert rule uses it as its threshold."""
 
 
 class Histogram:

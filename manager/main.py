@@ -4,7 +4,7 @@
 
 Startup: read the configuration; open the state; become a Raft member (by bootstrapping, by joining, or from disk);
 serve the API on three listeners; run the leader's loops while this manager leads. A locked manager reads unlock keys
-from standard input, one per line, and exits with LOCKED_EXIT_STATUS if none fits.
+from standard input, one per line, and exits with LOCKED_EXIT_STATUS if none is correct.
 
 SIGTERM transfers leadership, stops serving and closes the journal. A journal failure ends the process, and pyswarmd
 restarts it.
@@ -78,7 +78,7 @@ def _read_unlock_keys() -> list[bytes]:
 def run(work: Coroutine[Any, Any, None]) -> None:
     """Run `work` with a manager's event loop and interpreter settings.
 
-    uvloop's streams and TLS cost half as much as asyncio's, and every write crosses four of them.
+    uvloop's streams and TLS cost half as much as asyncio's, and every write passes through four streams.
 
     An uncaught exception in any thread ends the process, because callers waiting for that thread would hang.
     """

@@ -19,8 +19,8 @@ TURNS_PER_SECOND: Final = 20.0
 """Rate at which agents renew or drop the old root. Each costs two TLS handshakes, a session and two writes."""
 
 HEAD_START_SECONDS: Final = 2.0
-"""Agents wait this long while a manager is not done. A follower forwards an agent's next session over its own
-connection to the leader, which should be a new one by then.
+"""How long agents wait while any manager has yet to finish the phase. A follower forwards an agent's next session over
+its own connection to the leader, and the delay lets it renew that connection first.
 """
 
 
@@ -86,7 +86,7 @@ def head_start_seconds(snapshot: Snapshot) -> float:
 
 
 class Turns:
-    """Spreads nodes over time at `TURNS_PER_SECOND`. A node that asks again keeps its turn until that has passed."""
+    """Gives each node a time slot, at `TURNS_PER_SECOND`. A node that asks again keeps its slot until it has passed."""
 
     def __init__(self) -> None:
         self._turn_at: dict[str, float] = {}

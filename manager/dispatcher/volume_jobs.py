@@ -22,7 +22,7 @@ def encoded_jobs_on(snapshot: Snapshot, node_id: str) -> dict[str, bytes]:
 
 
 def relocated_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[str]:
-    """Yield the names of the volumes that were moved or restored onto a node. No task may have run with them yet."""
+    """Yield the names of the volumes that were moved or restored onto a node. They may not have had a task yet."""
     for volume in snapshot.found_by(ManagedVolume, "node", node_id):
         if volume.node_id == node_id and volume.relocated_at and volume.cluster is None:
             yield volume.name

@@ -313,7 +313,7 @@ def _schedule_facts(service: Service) -> list[str]:
 
 
 def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> list[str]:
-    """Describe the tasks that are to be moved, and whether the disruption budget allows it."""
+    """Describe the tasks that are marked for a move, and whether the disruption budget allows it."""
     drained = {node.id for node in snapshot.nodes() if is_drained(node)}
     moving = [t for t in tasks if t.is_live and (t.move is not None or t.node_id in drained)]
     if not moving or service.spec.mode.replicated is None:

@@ -1,7 +1,7 @@
 """The history of an object, step by step, each with its store index, timestamp and cause (pure).
 
 It is built from the commits that a manager still has in memory. Older history comes from the object alone: a task
-stores why it was created and why it is to stop.
+stores why it was created and why it must stop.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,6 +1,6 @@
 """Check the host paths that a service needs: which paths, which nodes to query, and the resulting warnings (pure).
 
-Only paths whose absence makes every task fail to start count: the source of a bind mount, a device, the directory or
+A path is checked only if no task can start without it: the source of a bind mount, a device, the directory or
 disk behind a volume, and the socket of a volume plugin or log driver. A path with a placeholder differs from task to
 task and is left out. `manager/api/needs.py` queries the nodes.
 """
@@ -71,7 +71,7 @@ def path_checks(specs: Iterable[ServiceSpec], nodes: Iterable[Node]) -> list[Pat
         key = placement.constraints, placement.platforms, task_privileges(spec.task_template)
         if key not in allowed:
             allowed[key] = tuple(islice(_eligible_nodes(spec.task_template, active, index), NODES_QUERIED_MAX + 1))
-        # Engine nodes are not asked.
+        # Nodes that use Docker Engine are not queried.
         if queried := tuple(node for node in allowed[key] if not node.description.runtime)[:NODES_QUERIED_MAX]:
             checks.append(PathCheck(spec.name, needs, queried, len(queried) == len(allowed[key])))
     return checks
@@ -92,9 +92,9 @@ def warnings_of(check: PathCheck, answers: Answers) -> list[str]:
     answered = check.answered(answers)
     if not answered or check.is_met(answers):
         return []
-    is_sure = check.covers_all_nodes and len(answered) == len(check.nodes)
-    prefix = f"service {check.service} {'will' if is_sure else 'may'} fail to start"
-    where = _describe_nodes([node for node in check.nodes if node.id in answers], is_sure=is_sure)
+    is_certain = check.covers_all_nodes and len(answered) == len(check.nodes)
+    prefix = f"service {check.service} {'will' if is_certain else 'may'} fail to start"
+    where = _describe_nodes([node for node in check.nodes if node.id in answers], is_certain=is_certain)
     absent = [need for need in check.needs if all(need.is_lacking(missing) for missing in answered)]
     if absent:
         return [f"{prefix}: {need.paths[0]}, {need.purpose}, is missing on {where}. {need.remedy}" for need in absent]
@@ -155,9 +155,9 @@ def _eligible_nodes(template: TaskSpec, active: Mapping[str, Node], index: NodeI
             yield node
 
 
-def _describe_nodes(nodes: Sequence[Node], *, is_sure: bool) -> str:
+def _describe_nodes(nodes: Sequence[Node], *, is_certain: bool) -> str:
     if len(nodes) == 1:
         subject = f"{node_name(nodes[0])}, the only node that"
-        return f"{subject} it may run on" if is_sure else f"{subject} has answered; the others are unknown"
+        return f"{subject} it may run on" if is_certain else f"{subject} has answered; the others are unknown"
     subject = f"each of the {len(nodes)} nodes that"
-    return f"{subject} it may run on" if is_sure else f"{subject} have answered; the others are unknown"
+    return f"{subject} it may run on" if is_certain else f"{subject} have answered; the others are unknown"

@@ -87,8 +87,8 @@ def networks_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[Ta
 def networks_of_node(node: Node) -> Findings:
     """Return why a node with network support takes no tasks with networks, and its network problems."""
     has_reported = node.description.data_path is not None or node.description.runtime
-    lacks = why_unsupported(node, NetworkRequirement.OVERLAY) if has_reported else ""
-    return Findings((f"takes no tasks with networks: {lacks}",) if lacks else ()) + _network_problems([node])
+    reason = why_unsupported(node, NetworkRequirement.OVERLAY) if has_reported else ""
+    return Findings((f"takes no tasks with networks: {reason}",) if reason else ()) + _network_problems([node])
 
 
 def _unserved_ports(service: Service | None, tasks: Sequence[Task]) -> Findings:
@@ -131,8 +131,8 @@ def _address_holders(snapshot: Snapshot, network: Network) -> Findings:
     tasks_with_address = [task for task in tasks_on(snapshot, network.id) if addresses_held(task)]
     services = sum(bool(service.virtual_addresses) for service in snapshot.found_by(Service, "network", network.id))
     connected = len(snapshot.ids_by(Attachment, "network", network.id))
-    by_hand = f", {_counted(connected, 'container')} connected by hand" if connected else ""
-    holders = f"{_counted(len(tasks_with_address), 'task')}{by_hand} and {_counted(services, 'service')}"
+    by_hand = f", {_count_text(connected, 'container')} connected by hand" if connected else ""
+    holders = f"{_count_text(len(tasks_with_address), 'task')}{by_hand} and {_count_text(services, 'service')}"
     facts = [f"network {network.spec.name} is full: {holders} are on it"]
     remedies = [
         f"Free addresses on network {network.spec.name}: the tasks then start automatically. {NETWORK_FULL_REMEDY}"
@@ -144,7 +144,7 @@ def _address_holders(snapshot: Snapshot, network: Network) -> Findings:
     return Findings(tuple(facts), tuple(remedies))
 
 
-def _counted(count: int, noun: str) -> str:
+def _count_text(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 

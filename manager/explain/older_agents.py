@@ -22,7 +22,7 @@ def unchecked_port_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) ->
     updated = [spec for spec in specs if _may_replace_serving_tasks(snapshot, spec)]
     if not updated or not can_store(snapshot, "NodeDescription.features"):
         return []
-    older = [
+    older_nodes = [
         node
         for node in snapshot.nodes()
         if predates(node, SERVED_PORTS) and not is_lost(node) and node.spec.availability is not Availability.DRAIN
@@ -30,7 +30,7 @@ def unchecked_port_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) ->
 
     @cache
     def names_of(constraints: tuple[str, ...]) -> str:
-        return name_list({node_name(node) for node in older if satisfies(node, constraints)})
+        return name_list({node_name(node) for node in older_nodes if satisfies(node, constraints)})
 
     return [
         f"service {spec.name}: the agent of node {names} is too old to check that new tasks serve their ports, so "

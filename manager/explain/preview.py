@@ -1,8 +1,8 @@
 """Dry run of a change to services: which tasks would start, stop and stay, and on which nodes (pure).
 
-The real orchestrator and scheduler run on a private snapshot, with simulated agents that obey at once and a virtual
+The real orchestrator and scheduler run on a private snapshot, with simulated agents that act instantly and a virtual
 clock. Nothing is written. Task failures and concurrent changes cannot be predicted, so tasks never fail in a preview.
-For an update the nodes are only the likely ones: where several would do, the choice depends on when the old tasks end.
+For an update, placements are estimates: if several nodes qualify, the choice depends on when the old tasks end.
 """
 
 from collections.abc import Collection, Iterator, Sequence

@@ -88,12 +88,16 @@ class NodePolicies:
             )
 
         # A ready agent of the first release may be running this service's tasks.
-        old = [g for g in eligible if g[0].description.allowance is None and g[0].status.state is NodeState.READY]
+        legacy_groups = [
+            g for g in eligible if g[0].description.allowance is None and g[0].status.state is NodeState.READY
+        ]
         if spec.mode.is_per_node:
-            bound = [group for group in eligible if group[0].description.allowance is not None]
+            required_groups = [group for group in eligible if group[0].description.allowance is not None]
         else:
-            bound = [[self._nodes[id]] for id in sorted(at) if id in self._nodes and mounts_of(spec.task_template)]
-        deciding = old or bound or [min(eligible, key=lambda group: len(denied_keys(group)))]
+            required_groups = [
+                [self._nodes[id]] for id in sorted(at) if id in self._nodes and mounts_of(spec.task_template)
+            ]
+        deciding = legacy_groups or required_groups or [min(eligible, key=lambda group: len(denied_keys(group)))]
         keys = tuple(key for key in requested if any(key in denied_keys(group) for group in deciding))
         if not keys:
             return SkippedKeys()

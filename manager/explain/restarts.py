@@ -32,7 +32,7 @@ class EmptySlot(Struct, frozen=True):
 
 
 def empty_slots(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> dict[SlotKey, EmptySlot]:
-    """Return why each slot without a live task has none. A job's completed slots need none."""
+    """Return the reason for each slot that has no live task. A job's completed slots are left out."""
     if service.spec.mode.is_job:
         tasks = [task for task in tasks if task.job_iteration == service.job_status.iteration]
     slots = [slot for slot in slots_of(service, tasks).values() if not slot.live]

@@ -65,7 +65,7 @@ NAMES: Mapping[str, str] = {
 
 EXCLUSIVE_MOUNT = "exclusive mount"
 FEATURES = "features"
-"""The name of the agent version filter where no upgrade would help."""
+"""The display name of the agent version filter when upgrading the node would not help."""
 
 
 class Verdict(Struct, frozen=True):

@@ -56,7 +56,7 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
     host_paths = HostPathWarnings(snapshot)
     warnings: list[str] = []
     for spec in with_mounts:
-        # A volume has up to two claims, the one of its backing storage first.
+        # A volume has up to two claims, and the claim on its backing storage comes first.
         by_label = {claim.label: claim for claim in reversed(_claims(spec))}
         for claim in reversed(by_label.values()):
             warnings += _overlap_warnings(spec, claim)
@@ -311,7 +311,7 @@ def _claims(spec: ServiceSpec) -> tuple[Claim, ...]:
 
 
 def _concurrent_tasks(spec: ServiceSpec) -> int:
-    """Return how many tasks may run at once; 2 stands for one on each node."""
+    """Return how many tasks may run at once. A global service counts as 2, meaning more than one."""
     if spec.replicas_max is not None:
         return spec.replicas_max
     job = spec.mode.replicated_job

@@ -26,7 +26,7 @@ log = get_logger(__name__)
 TIMEOUT_SECONDS = 600.0
 
 _locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-"""By URL. The API and the leader's loop both make backups, and retention needs exclusive access to the repository."""
+"""One lock per target URL. The API and the leader's loop both make backups, and retention needs exclusive access."""
 
 
 def cluster_repository_lock(target: BackupTarget) -> asyncio.Lock:

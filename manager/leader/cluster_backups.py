@@ -18,7 +18,7 @@ log = get_logger(__name__)
 
 RETRY_SECONDS: Final = 5.0
 TAKEOVER_DELAY_SECONDS: Final = 30.0
-"""A new leader makes a backup after this long: it cannot know which changes the last one lacks."""
+"""A new leader makes a backup after this delay, because it cannot know which changes the last backup lacks."""
 
 _TARGETS: Final[tuple[Kind, ...]] = ("target",)
 _KINDS: Final[tuple[Kind, ...]] = (

@@ -29,7 +29,7 @@ async def during_leadership(
 
     `lead` never returns by itself. It is cancelled and awaited before it is started for the next term.
 
-    Raises an ExceptionGroup of what `lead` raised, even while being cancelled. A leader whose loops have died would
+    Raises an ExceptionGroup if `lead` fails, even during cancellation. A leader whose loops have died would
     freeze the cluster, so the caller has to exit.
     """
     async with asyncio.TaskGroup() as group:

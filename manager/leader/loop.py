@@ -55,7 +55,7 @@ TASKS_PER_YIELD = 500
 """Tasks processed by reconciliation before yielding to the event loop: a few milliseconds."""
 
 TASKS_PER_SERVICE = 5
-"""The fixed cost of a decision, counted in tasks: thousands of services may have none or one."""
+"""The fixed cost of a decision, counted in tasks, so that thousands of empty services also make the loop yield."""
 
 PAUSE_SECONDS_MAX = 0.5
 """After a round of decisions the loop pauses as long as they took, up to this limit. Changes that arrive meanwhile are
@@ -63,12 +63,13 @@ decided together, and decisions use at most half of the event loop.
 """
 
 SPENT_SECONDS_MAX = 0.1
-"""The most that one decision adds to the pause. A longer decision ran in a thread and postpones only its service."""
+"""The maximum that one decision adds to the pause. A longer decision runs in a thread and delays only its service."""
 
 POSTPONE_FACTOR = 2.0
 POSTPONE_SECONDS_MAX = 2.0
-"""After such a decision its service waits this many times as long, up to the limit. The thread competes with the event
-loop for the GIL, and during an update of 10,000 replicas the service is dirty again before each decision has ended.
+"""After a long decision, its service is postponed by `POSTPONE_FACTOR` times the decision's duration, up to this limit.
+The thread competes with the event loop for the GIL, and during an update of 10,000 replicas the service is dirty again
+before each decision has ended.
 """
 
 PAUSE_SECONDS_MIN = 0.01
@@ -179,7 +180,7 @@ class LeaderLoop:
     async def _write_revalidated(
         self, plan: Plan, service_id: str, snapshot: Snapshot, between_parts: Callable[[], Awaitable[None]] | None
     ) -> int:
-        """Write what is still valid of a service's plan, made on `snapshot`; return the number of changes written."""
+        """Write the still valid changes of a plan that was made on `snapshot`. Return how many were written."""
         own_writes: set[tuple[str, int]] = set()
         written = 0
         revalidator = Revalidator(service_id, snapshot)
@@ -305,7 +306,7 @@ async def lead(
 ) -> None:
     """Run all of the leader's loops, and `extra_loops`, until cancelled.
 
-    Long decisions are run through `offload`. No task is placed before `may_place` has returned.
+    Long decisions are run through `offload`. The scheduler starts only after `may_place` has returned.
     """
     loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload)
     scheduler = SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload)

@@ -121,7 +121,7 @@ class PendingTasks:
     def apply_commit(self, commit: Commit) -> None:
         self._apply(commit)
         if self._have_nodes_changed and self.table.impaired:
-            # Whether a node with a condition takes tasks depends on how the other nodes are doing.
+            # Whether a node with a condition takes tasks depends on the conditions of the other nodes.
             for node_id in sorted(self._bound.keys() & self.table.impaired):
                 self._retry_bound(node_id)
 

@@ -1,11 +1,11 @@
 """Promote and demote nodes to the role in their spec, one at a time.
 
-This runs beside the leader's other loops, so a manager that cannot be removed yet delays no decision on services. Nor
+This runs as a separate loop, so a manager that cannot be removed yet does not delay decisions on services. Nor
 does it delay other role changes: each is tried once before any is retried.
 
-The order matters (swarm-pitfalls.md, 50). Promotion: first the stored role, then the certificate (the node renews it
-when notified), then the node joins the Raft group by itself. Demotion: first out of the group, then the role, then the
-certificate. A leader that is to be demoted transfers leadership and leaves the rest to its successor.
+The order matters (swarm-pitfalls.md, 50). In a promotion the role is stored first; the node then renews its
+certificate and joins the Raft group. In a demotion the node is removed from the group first, then its role changes,
+then its certificate. A leader that is being demoted transfers leadership and leaves the rest to its successor.
 """
 
 import asyncio

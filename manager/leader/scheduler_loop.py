@@ -25,7 +25,7 @@ TASKS_PER_ROUND = 10_000
 """Tasks scheduled before store events are processed again, so that those do not wait long."""
 
 TASKS_PER_DECISION = 2_000
-"""Tasks scheduled on one snapshot: a few hundredths of a second."""
+"""Tasks scheduled on one snapshot, which takes a few hundredths of a second."""
 
 EVENTS_PER_YIELD = 200
 """Events processed before yielding to the event loop."""
@@ -85,7 +85,7 @@ class SchedulerLoop:
             pending.decided(tasks, decided, snapshot)
             changes += decided
             await asyncio.sleep(0)
-        # A refused task may be woken, and decided again, before anything is written. The last decision counts.
+        # A refused task may be woken, and decided again, before anything is written. The last decision wins.
         changes = list(dict(zip(map(_ID_OF, changes), changes, strict=True)).values())
         # Group by node: the fewer nodes a Raft entry concerns, the less its indexes and streams cost.
         changes.sort(key=_NODE_OF)

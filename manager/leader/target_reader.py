@@ -46,7 +46,7 @@ class TargetReader:
     def __init__(
         self, snapshot: Snapshot, rights: Rights, *, target: str, reference: str = "", backup_id: str = ""
     ) -> None:
-        """`reference` is a volume's NAME or NAME-ID. Without a `target`, that volume's record decides."""
+        """`reference` is a volume's NAME or NAME-ID. `target` defaults to the one in that volume's record."""
         self._snapshot, self._rights = snapshot, rights
         self._reference, self._backup_id = reference, backup_id
         named = snapshot.found_by(ManagedVolume, "volume", reference)
@@ -178,7 +178,7 @@ class TargetReader:
         except RepositoryMissing:
             if volume == CLUSTER_STATE:
                 raise
-            return []  # the directory is from a first backup that failed, and must not hide the others of its name
+            return []  # left by a failed first backup; it must not hide other volumes with the same name
         protected = protected_ids(snapshots)
         return [StoredBackup(volume, item, item.id in protected) for item in snapshots if item.is_complete]
 

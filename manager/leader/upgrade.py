@@ -24,9 +24,10 @@ POLL_SECONDS = 5.0
 async def raise_format(
     consensus: Consensus, store: Store, writer: Writer, *, ping: Callable[[str], Awaitable[pb.RaftPingResponse]]
 ) -> None:
-    """Poll the managers' supported formats until all can read this manager's, and store that format in the cluster.
+    """Poll the managers until all of them support this manager's format, then store that format in the cluster.
 
-    A manager that does not answer may be an older one that comes back, so it is waited for until it is removed.
+    A manager that does not respond may be an older version that comes back, so it blocks the upgrade until it responds
+    or is removed.
     """
     while (cluster := store.view.cluster) is None or cluster.format < formats.FORMAT:
         try:

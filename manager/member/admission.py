@@ -1,7 +1,7 @@
 """Client side of joining the Raft group. Each request is retried across the known managers until one responds.
 
-A joining manager requests, in order: a manager certificate, authenticating with the node's; the unlock key, so that
-everything it writes is encrypted; the member list; and, once its Raft engine runs, promotion to voter.
+A joining manager requests, in order: a manager certificate, authenticating with the node's certificate; the unlock key,
+so that everything it writes is encrypted; the member list; and, once its Raft engine runs, promotion to voter.
 """
 
 import asyncio
@@ -66,8 +66,8 @@ class Admission:
         """Ask the leader to make this manager a voter. Until then, serve only the leader's dial-back ping."""
         config = self._config
         ping = PingServicer(config.node_id)
-        gate = AuthInterceptor(ListenerKind.MUTUAL, cluster_id=config.cluster_id)
-        server = build_server(gate, [lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(ping, s)])
+        interceptor = AuthInterceptor(ListenerKind.MUTUAL, cluster_id=config.cluster_id)
+        server = build_server(interceptor, [lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(ping, s)])
         add_secure_port(server, config.api_listen, server_credentials(certificate_source))
         await server.start()
         try:

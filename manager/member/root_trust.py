@@ -1,7 +1,7 @@
 """A manager's part in a root rotation: follow the trust bundle, and replace connections made under the old root.
 
-The steps are those of every certificate holder (common/pki/trust_follower.py). The manager's own store says when to
-take them, but never what to install: it lags on a follower, and is replayed from the past at every start.
+Every certificate holder takes the same steps (common/pki/trust_follower.py). The local store only triggers them. The
+bundle to install comes from the leader, because a follower's store lags and is replayed from the log at every start.
 """
 
 import asyncio

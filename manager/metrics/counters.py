@@ -33,7 +33,7 @@ class ManagerCounters:
     def __init__(self, store: Store) -> None:
         self._store = store
         self.requests: Counter[int] = Counter(dict.fromkeys((0, *ERROR_STATUSES), 0))
-        """By gRPC status number. The listeners' gates increment it."""
+        """By gRPC status number. The listeners' auth interceptors increment it."""
         self.outcomes = Outcomes()
         """Starts from zero in each term. Prometheus would mistake a count from an earlier term for new failures."""
         self._leader_changes = 0

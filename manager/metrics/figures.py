@@ -20,7 +20,7 @@ from pyswarm.proto.model.states import NodeState, TaskState, UpdateState
 from pyswarm.proto.v1 import metrics_pb2 as pb
 
 TASKS_PER_STEP: Final = 2_000
-"""About a millisecond."""
+"""Counting this many tasks takes about a millisecond."""
 
 STOPPING: Final = "stopping"
 """The label of a task that must stop but has not reported its end. On a lost node, its state remains running."""

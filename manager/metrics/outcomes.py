@@ -29,14 +29,15 @@ class Outcomes:
         for event in events:
             subject = event.object
             if isinstance(subject, Task):
-                # A removed service's tasks end after it, and nothing would delete their counts.
+                # Skip the tasks of a removed service: they end after its removal, so their counts would never be
+                # deleted.
                 if subject.status.state in _FAILURES and _was_active(event) and snapshot.service(subject.service_id):
                     self._count(subject)
             elif isinstance(subject, Service):
                 self._note_service(subject, event)
 
     def succeeded_at(self, service: Service) -> float | None:
-        """Return when a run of the job last completed, or None if none is known to have."""
+        """Return when the job last completed a run, or None if no completed run is known."""
         times = [run.ended_at for run in (*service.runs, service.job_status) if run.state is JobState.COMPLETE]
         return max([*times, self._succeeded_at.get(service.id, 0.0)]) or None
 

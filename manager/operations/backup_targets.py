@@ -92,7 +92,7 @@ def record_cluster_backup(snapshot: Snapshot, attempted: BackupTarget, *, starte
 
 
 def cluster_backup_due_at(target: BackupTarget, *, requested_at: float, now: float) -> float:
-    """`requested_at` is when changes since the last attempt call for a backup; infinite if there are none."""
+    """Return when the next backup is due. `requested_at` is when recent changes need one; infinite if none do."""
     status = target.cluster_backup
     if status.attempted_at > now:
         return now  # the clock was set back

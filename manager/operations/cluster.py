@@ -1,8 +1,8 @@
 """Plan an update of the cluster's settings (pure).
 
-The unlock key exists exactly while the spec has autolock: it is created when autolock is turned on, and rotated on
+The unlock key exists only while autolock is enabled: it is created when autolock is turned on, and rotated on
 request. A longer certificate lifetime is remembered after it is shortened, because the certificates of removed nodes
-must be rejected until the last has expired.
+must be rejected until the last of them has expired.
 """
 
 from msgspec.structs import replace

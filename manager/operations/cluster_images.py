@@ -41,7 +41,7 @@ def name_of(text: str) -> str:
 
 
 def images_named(snapshot: Snapshot, text: str) -> tuple[ClusterImage, ...]:
-    """Return a name's current and former images; with a digest, only that one. Raises InvalidReference."""
+    """Return a name's current and former images, or only the one with its digest. Raises InvalidReference."""
     reference = parse_reference(text)
     images = snapshot.found_by(ClusterImage, "base", replace(reference, digest="").familiar)
     return tuple(image for image in images if reference.digest in ("", image.digest))

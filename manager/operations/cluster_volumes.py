@@ -102,7 +102,7 @@ def with_conversions_kept(snapshot: Snapshot, service: Service, previous: Servic
 class _Deployment:
     def __init__(self, before: Snapshot, after: Snapshot) -> None:
         self._before, self._after = before, after
-        self._users, self._former_users = ClusterUsers(after), ClusterUsers(before)
+        self._users, self._previous_users = ClusterUsers(after), ClusterUsers(before)
         self._locations = VolumeLocations(before)
         self._volumes: dict[str, ManagedVolume] = {}
         """The cluster volumes of the written services, by name, as they will be."""
@@ -123,7 +123,9 @@ class _Deployment:
         changed = {step.volume.name for step in steps}
         for name in self._volumes:
             self._check_one_user(name)
-            is_same_set = self._former_users.of(name) and self._users.set_of(name) == self._former_users.set_of(name)
+            is_same_set = self._previous_users.of(name) and self._users.set_of(name) == self._previous_users.set_of(
+                name
+            )
             if name in changed or not is_same_set:
                 self._check_set(name)
         has_new = not all(map(is_created, self._volumes.values()))
@@ -144,7 +146,7 @@ class _Deployment:
                 f"service {service.spec.name}: cluster volume {name} is being removed",
                 remedy="Wait until `pyswarm volume ls --cluster` no longer lists it, or use another name.",
             )
-        is_first_use = not is_created(volume) and not self._former_users.of(name)
+        is_first_use = not is_created(volume) and not self._previous_users.of(name)
         return self._with_local_data(volume, service) if is_first_use else volume
 
     def _new_record(self, service: Service, name: str) -> ManagedVolume:
@@ -202,12 +204,12 @@ class _Deployment:
         """Apply what has changed in the mount, so that scaling or a new image does not undo a `volume update`."""
         if mount.volume is None or is_existing_cluster_mount(mount):
             return volume
-        cluster, former = cluster_of(volume), Mount()
-        for user in self._former_users.of(volume.name) if find_cluster_volume(self._before, volume.name) else ():
+        cluster, previous = cluster_of(volume), Mount()
+        for user in self._previous_users.of(volume.name) if find_cluster_volume(self._before, volume.name) else ():
             if (user.service.id, user.slot) == (service.id, slot):
-                former = cluster_mounts(user.service.spec.task_template, service.spec.name, slot)[volume.name]
+                previous = cluster_mounts(user.service.spec.task_template, service.spec.name, slot)[volume.name]
         check_options_storable(self._before, declared_options(mount))
-        options = _three_way_merge(cluster.options, declared_options(former), declared_options(mount))
+        options = _three_way_merge(cluster.options, declared_options(previous), declared_options(mount))
         raise_if_any(f"cluster volume {volume.name}", cluster_option_problems(options))
         target = cluster_options(options).backup.target
         if target and target != cluster.options.get("backup") and self._before.get("target", target) is None:
@@ -215,7 +217,9 @@ class _Deployment:
                 f"service {service.spec.name}: the backup target {target} of volume {volume.name} does not exist",
                 remedy="Create it with `pyswarm volume target create`, or name one of `pyswarm volume target ls`.",
             )
-        labels = _three_way_merge(cluster.labels, former.volume.labels if former.volume else {}, mount.volume.labels)
+        labels = _three_way_merge(
+            cluster.labels, previous.volume.labels if previous.volume else {}, mount.volume.labels
+        )
         return with_cluster(volume, options=options, labels=labels)
 
     def _step(self, volume: ManagedVolume) -> VolumeStep | None:
@@ -275,7 +279,7 @@ class _Deployment:
 
 
 def _three_way_merge(
-    current: Mapping[str, str], former: Mapping[str, str], declared: Mapping[str, str]
+    current: Mapping[str, str], previous: Mapping[str, str], declared: Mapping[str, str]
 ) -> dict[str, str]:
-    retained = {key: value for key, value in current.items() if key in declared or key not in former}
-    return retained | {key: value for key, value in declared.items() if former.get(key) != value}
+    retained = {key: value for key, value in current.items() if key in declared or key not in previous}
+    return retained | {key: value for key, value in declared.items() if previous.get(key) != value}

@@ -32,7 +32,7 @@ class NetworkStep(Struct, frozen=True):
 
 
 def create_network(snapshot: Snapshot, spec: NetworkSpec, *, new_id: NewId) -> tuple[Plan, tuple[str, ...]]:
-    """Return the plan and its warnings. Raises AlreadyExists when the name is taken, and as `new_networks` does."""
+    """Return the plan and its warnings. Raises AlreadyExists for a used name, and any error of `new_networks`."""
     if (existing := snapshot.named(Network, spec.name)) is not None:
         raise AlreadyExists(
             f"a network called {existing.spec.name} already exists",

@@ -21,8 +21,8 @@ from pyswarm.proto.model.volumes import OperationKind, VolumeOperation
 BLACKLIST_GRACE_SECONDS = 7 * 24 * 3600.0
 
 FOREVER = 1e12
-"""A time, in seconds since 1970, that no clock will reach. A removed manager must be rejected whenever it comes back:
-by its own old state it is still a member, and two such managers accept each other even with expired certificates.
+"""A Unix time that no clock will reach. A removed manager must be rejected whenever it comes back: according to its own
+state it is still a member, and two such managers accept each other even with expired certificates.
 """
 
 
@@ -66,7 +66,7 @@ def _recovery_of(snapshot: Snapshot, name: str) -> str:
 def volume_operation_on(snapshot: Snapshot, node_id: str) -> str:
     """Describe an unfinished volume operation in which a node takes part; return "" if there is none."""
     for operation in snapshot.found_by(VolumeOperation, "node", node_id):
-        # A restore on another node needs nothing of a lost node, which is usually why it is done.
+        # A restore onto another node does not need the lost node, whose loss is usually the reason for it.
         is_recovery = operation.kind in (OperationKind.RESTORE, OperationKind.FAILOVER)
         is_replaced = is_recovery and operation.destination_node_id != node_id
         if not (is_replaced and is_lost(snapshot.node(node_id))):
@@ -87,7 +87,7 @@ def check_may_manage(node: Node) -> None:
 def keep_only_manager(snapshot: Snapshot, node_id: str, status: ManagerStatus, *, now: float) -> Plan:
     """Make a node the cluster's only manager, and remove the others permanently.
 
-    Their certificates are rejected from now on, so a manager that comes back is shut out until it has left and
+    Their certificates are rejected from now on, so a manager that comes back is refused until it has left and
     joined again. Raises NotFound when the node is not part of the cluster.
     """
     node = snapshot.node(node_id)

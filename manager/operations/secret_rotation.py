@@ -70,7 +70,7 @@ def rotate_payload(snapshot: Snapshot, payload: Payload, data: bytes, *, new_id:
 
 
 def prune_payloads(snapshot: Snapshot, kind: str, *, everything: bool) -> tuple[Plan, tuple[str, ...]]:
-    """Remove what no service or task needs: old versions, or with `everything` all such secrets or configs."""
+    """Remove unused old versions of secrets or configs. With `everything`, also remove unused newest versions."""
     candidates: list[Payload] = [*(snapshot.secrets() if kind == "secret" else snapshot.configs())]
     if not everything:
         newest: dict[str, str] = {}

@@ -110,7 +110,7 @@ def with_references(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
 
 
 def with_preconditions(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
-    """Return the changes, preceded by preconditions that the objects their services refer to are unchanged."""
+    """Prepend preconditions: the secrets, configs and networks that the written services use must be unchanged."""
     expected: dict[str, Expect] = {}
     for change in changes:
         if isinstance(change, Create | Update) and isinstance(change.object, Service):

@@ -68,8 +68,8 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
     check_windows_settings(spec)
     _check_format(snapshot, spec)
     _check_backup_targets(snapshot, spec, None)
-    runs_at_once = spec.mode.is_job and spec.schedule is None
-    job_status = JobStatus(iteration=1) if runs_at_once else JobStatus()
+    runs_immediately = spec.mode.is_job and spec.schedule is None
+    job_status = JobStatus(iteration=1) if runs_immediately else JobStatus()
     return Service(
         id=new_id(),
         spec=spec,
@@ -99,7 +99,7 @@ def update_service(
     """Raises OutOfSequence if the service is not at `version`, and InvalidArgument if an immutable field changes.
 
     Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged service keeps its
-    previous spec. The same goes for an update that only replaces the registry login (`has_login`).
+    previous spec. The same applies to an update that only replaces the registry login (`has_login`).
     """
     service = _require_service(snapshot, service_id, version)
     if rollback:
@@ -248,7 +248,7 @@ def changed_service(
 
 
 def _runs_forced(service: Service) -> int:
-    """Return the last forced update for which a job has run: by its schedule, or immediately if it had none."""
+    """Return the `force_update` counter as of the last forced run. A job without a schedule ran immediately."""
     return service.cron.forced if service.spec.schedule is not None else service.spec.task_template.force_update
 
 

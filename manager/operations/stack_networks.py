@@ -30,7 +30,10 @@ def networks_of_stack(snapshot: Snapshot, stack: str) -> list[Network]:
 def apply_networks(
     snapshot: Snapshot, stack: str, requested: Sequence[NetworkSpec], *, new_id: NewId
 ) -> list[NetworkStep]:
-    """Return a step for each network of a stack. Raises InvalidArgument for a duplicate name, and as `new_networks`."""
+    """Return a step for each network of a stack.
+
+    Raises InvalidArgument for a duplicate name, and any error of `new_networks`.
+    """
     specs: dict[str, NetworkSpec] = {}
     for request in requested:
         spec = replace(request, labels={**request.labels, STACK_LABEL: stack})

@@ -28,7 +28,7 @@ from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 
 
 class PayloadStep(Struct, frozen=True):
-    """`action` is created, updated or kept. `replaced` is the version that `payload` follows."""
+    """`action` is created, updated or kept. `replaced` is the version that `payload` replaces."""
 
     payload: Payload
     action: str
@@ -84,7 +84,7 @@ def restore_payloads(snapshot: Snapshot, replaced_ids: Iterable[str], *, new_id:
 
 
 def prune_replaced(snapshot: Snapshot, steps: Sequence[PayloadStep]) -> list[Change]:
-    """Remove the old versions that nothing needs once the steps and the rest of their deploy are in `snapshot`."""
+    """Remove old versions that are no longer needed. `snapshot` must already include the whole deploy."""
     old = [p for step in steps if step.replaced is not None for p in versions_of(snapshot, step.payload)[:-1]]
     return [
         Delete("secret" if isinstance(p, Secret) else "config", p.id, p.version) for p in unused_versions(snapshot, old)

@@ -91,8 +91,8 @@ def apply_stack(
     """Create, update and (with `prune`) remove services so that the stack matches `specs`.
 
     `payloads` are the stack's secrets and configs. They and its `networks` are created atomically with the services.
-    With `prune`, networks that the stack no longer names are removed too. Unless `leaves_networks` is set, no service
-    may lose all of its networks.
+    With `prune`, networks that the stack no longer names are removed too. `leaves_networks` confirms that a service
+    may be detached from all of its networks; without it, such a deploy is rejected.
 
     Raises AlreadyExists when a name belongs to a service outside the stack, and whatever creating or updating raises.
     """
@@ -177,7 +177,7 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
 
 
 def _with_stable_platforms(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
-    """Keep the platforms of a service whose images stay, whichever client deploys it.
+    """Keep the platforms of a service whose images are unchanged, whichever client deploys it.
 
     A service without platforms gets them only if they matter in this cluster, and never if they exclude a node that
     runs one of its tasks under emulation: that task's replacement could not start there.
@@ -230,7 +230,7 @@ def _plan_deploy(
     view, proxy_network = prepare_proxy_network(view, specs)
     changes += proxy_network
     keeps_proxy = has_routes_after(view, specs)
-    for requested in _port_donors_first(snapshot, specs):
+    for requested in _port_releasers_first(snapshot, specs):
         step, stack_change = _service_step(view, name, requested, new_id, keeps_proxy=keeps_proxy)
         changes += step
         outcome.append(stack_change)
@@ -242,7 +242,7 @@ def _plan_deploy(
     return changes, outcome, view
 
 
-def _port_donors_first(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
+def _port_releasers_first(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
     """Order the services so that one which releases a published port precedes the one that takes it."""
 
     def numbers(spec: ServiceSpec) -> set[tuple[int, str]]:
@@ -250,11 +250,11 @@ def _port_donors_first(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list
 
     requested = {number for spec in specs for number in numbers(spec)}
 
-    def is_donor(spec: ServiceSpec) -> bool:
+    def releases_port(spec: ServiceSpec) -> bool:
         service = snapshot.service_by_name(spec.name)
         return service is not None and not requested.isdisjoint(numbers(service.spec) - numbers(spec))
 
-    return sorted(specs, key=lambda spec: not is_donor(spec))
+    return sorted(specs, key=lambda spec: not releases_port(spec))
 
 
 def _add_network_steps(steps: Sequence[NetworkStep], changes: list[Change], outcome: list[StackChange]) -> None:

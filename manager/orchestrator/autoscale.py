@@ -53,11 +53,11 @@ class Recommendation(Struct, frozen=True):
 
 
 class AutoscaleState(Struct, frozen=True):
-    """What the leader remembers of a service between two decisions. Times are on its monotonic clock.
+    """The state that the leader keeps for a service between two decisions. Times are on its monotonic clock.
 
-    `recommendations` are those of the scale-down window that no later one has reached, so the first is the highest.
-    `changed_at` is when the count last changed, or else when this leader first saw the service. `rising_since` is when
-    a step up was first put off because usage was still rising.
+    `recommendations` holds each recommendation in the scale-down window that is higher than all later ones, so the
+    first is the highest. `changed_at` is when the count last changed, or else when this leader first saw the service.
+    `rising_since` is when a scale-up was first postponed because usage was still rising.
     """
 
     recommendations: tuple[Recommendation, ...]
@@ -135,7 +135,7 @@ def decide_scale(
 
 
 class _Step(Struct, frozen=True):
-    """The next count. `reason` is the arithmetic of a change, or why there is none although one is needed."""
+    """The next replica count. `reason` is the calculation behind a change, or why a needed change is not made."""
 
     replicas: int
     reason: str = ""
@@ -144,7 +144,7 @@ class _Step(Struct, frozen=True):
 
 
 def _needs(service: Service, load: ServiceLoad, history: StepHistory, *, seconds_since_change: float) -> list[Need]:
-    """Return the need of each metric that has a target and samples."""
+    """Return the replicas needed by each metric that has a target and samples."""
     if not load.tasks:
         return []
     # New tasks take load at once, but their effect on memory shows only after their startup period.

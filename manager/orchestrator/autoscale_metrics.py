@@ -25,14 +25,16 @@ STARTUP_SECONDS: Final = 60.0
 FUTILE_MEMORY_STEPS_MAX: Final = 2
 
 _MEMORY_DROP_MIN: Final = TOLERANCE / 2
-"""A step adds more than the tolerance, so memory that follows the load falls by about twice this much, or more."""
+"""The minimum drop in memory per replica for a scale-up to count as effective. A step adds more replicas than the
+tolerance, so memory that depends on the load falls by at least about twice this fraction.
+"""
 
 
 class ServiceLoad(Struct, frozen=True):
-    """The usage of the tasks that are past their start and have a recent sample.
+    """The usage of the tasks that are past their startup period and have a recent sample.
 
-    Of the `replicas` that the service should have, `unmeasured` lack such a task; `starting` of those are starting.
-    `waiting` counts the tasks that have no node.
+    `replicas` is the desired count. `unmeasured` counts the replicas without such a task, and `starting` those of them
+    that are still starting. `waiting` counts the tasks that have no node.
     """
 
     replicas: int
@@ -51,7 +53,10 @@ class ServiceLoad(Struct, frozen=True):
 
 
 class Need(Struct, frozen=True):
-    """The replicas that one metric needs. `history` is to be stored if the service is scaled up for it."""
+    """The replica count that one metric needs.
+
+    `arithmetic` describes the calculation for users. `history` is stored if this metric causes a scale-up.
+    """
 
     replicas: int
     arithmetic: str
@@ -94,7 +99,10 @@ def cpu_need(spec: ServiceSpec, load: ServiceLoad) -> Need | None:
 
 
 def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
-    """Return the need for memory, or None without a target. `may_step` is false until the last step takes effect."""
+    """Return the replicas that memory usage needs, or None without a memory target.
+
+    `may_step` is false until the last scaling step has taken effect.
+    """
     assert spec.autoscale is not None
     target = target_memory_bytes(spec.autoscale, replica_resources(spec.task_template))
     if not target:
@@ -120,7 +128,10 @@ def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, m
 
 
 def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
-    """Return the need for CPU pressure; None without a target or samples. `may_step` is false while the mean lags."""
+    """Return the replicas that CPU pressure needs, or None without a target or samples.
+
+    `may_step` is false until the mean reflects the last scaling step.
+    """
     assert spec.autoscale is not None
     autoscale, current = spec.autoscale, load.replicas
     target = autoscale.cpu_pressure_percent / 100

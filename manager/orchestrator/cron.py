@@ -2,7 +2,7 @@
 
 A run begins with a change of the service that also records how far the schedule has been processed, so no scheduled
 time is handled twice, whichever manager leads. Each run is then reconciled as a job (jobs.py). A run that is due while
-an earlier one is active is skipped, runs beside it, or replaces it. A run that no leader started in time is skipped
+an earlier one is active is skipped, runs concurrently, or replaces it. A run that no leader started in time is skipped
 once the window for missed runs is over. Finished runs are retained up to the schedule's history limits.
 """
 
@@ -23,8 +23,8 @@ from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState
 
 CLOCK_SECONDS_MAX = 3600.0
-"""If a schedule was processed further into the future than this, the clock was wrong. If it is less far ahead, wait
-until the clock catches up, because the runs in between have already happened.
+"""A schedule's last processed time may be this far in the future; any further means that the clock was wrong. Within
+the limit, the job waits for the clock to catch up, because the runs in between have already happened.
 """
 
 

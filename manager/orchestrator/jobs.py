@@ -5,7 +5,7 @@ A job runs to completion: a replicated job until each of its `total_completions`
 iteration, and only that iteration's tasks count. A failed task is retried according to the restart policy ("any" means
 on-failure here). A task whose node is lost or drained is run elsewhere at once, which does not count as an attempt.
 A task that is stopped for a move or a restore of its volumes runs again afterwards, whatever the restart policy.
-Slots are numbered from 1, as everywhere. Long-running services are handled in reconcile.py.
+Slots are numbered from 1. Long-running services are handled in reconcile.py.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -160,7 +160,7 @@ def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskReque
     if newest.state.is_failure:
         decision = restart_after_exit(slot, newest, policy, now=now)
     else:
-        # It was stopped, or its outcome is unknown because its node is lost. Neither is its own fault.
+        # It was stopped, or its outcome is unknown because its node is lost. Neither counts as a failure.
         decision = restart_after_node_loss(policy, now=now, why=f"task {newest.id} could not finish where it was")
     return _TaskRequest(decision.start_after, decision.why)
 

@@ -5,7 +5,7 @@ in this order: tasks whose volumes are being moved or restored, tasks that must 
 of slots, outdated tasks (updates/), and replacements that may start now. The scheduler places tasks, and reaper.py
 deletes them.
 
-A replacement is created with desired state READY, so that its image is pulled ahead. It may run once its delay is over
+A replacement is created with desired state READY, so that its image is pulled early. It may run once its delay is over
 and its predecessor in the slot has stopped. Stop-first updates and restarts work the same way here.
 """
 
@@ -94,7 +94,7 @@ def _plan_tasks(snapshot: Snapshot, service: Service, *, now: float, new_id: New
 
 
 class _Pass:
-    """One decision. Holds the tasks as they will be after the changes decided so far."""
+    """One reconciliation pass. It tracks the tasks as they will be after the changes decided so far."""
 
     def __init__(self, snapshot: Snapshot, service: Service, now: float, new_id: NewId) -> None:
         self.snapshot = snapshot
@@ -177,7 +177,7 @@ class _Pass:
             for task, hold in holds:
                 self._set_desired_state(task, TaskState.SHUTDOWN, hold.stop_reason)
             # The task did not end by itself, so the restart policy does not apply; a delay that has begun continues.
-            if holds and len(holds) == len(slot.live) and self._may_hold(slot):
+            if holds and len(holds) == len(slot.live) and self._is_slot_eligible(slot):
                 task, hold = holds[-1]
                 self._replace(slot, RestartDecision(max(self.now, task.start_after), str(hold.stop_reason)))
 
@@ -243,7 +243,7 @@ class _Pass:
                 continue
             dead = [t for t in slot.tasks if t.is_wanted and t.state.is_terminal]
             needs_task = bool(dead) and (not slot.live or restarts_beside_old_task(self.service, slot))
-            decision = self._restart_decision(slot, dead[-1]) if needs_task and self._may_hold(slot) else None
+            decision = self._restart_decision(slot, dead[-1]) if needs_task and self._is_slot_eligible(slot) else None
             if decision is not None and self._defers_replacement(dead[-1], decision):
                 dead.pop()
                 decision = None
@@ -271,7 +271,7 @@ class _Pass:
         self.recheck_times.append(decision.start_after)
         return True
 
-    def _may_hold(self, slot: Slot) -> bool:
+    def _is_slot_eligible(self, slot: Slot) -> bool:
         """Whether a global service's slot is still on a node that should run it."""
         if not isinstance(slot.key, str):
             return True
@@ -320,7 +320,7 @@ class _Pass:
         slots = self._slots()
         for key, slot in slots.items():
             node = self.snapshot.node(str(key))
-            if not self._may_hold(slot) and not is_lost(node):
+            if not self._is_slot_eligible(slot) and not is_lost(node):
                 why = "its node is no longer eligible for this service" + (f" (index {node.version})" if node else "")
                 for task in slot.tasks:
                     self._set_desired_state(task, TaskState.REMOVE, why)
@@ -405,7 +405,7 @@ class _Pass:
             stops_first = not updates_start_first(self.snapshot, self.service, slot)
             # Start-first keeps only a running task; any other serves nothing while its replacement starts.
             running = [] if stops_first else [t for t in slot.live if t.state is TaskState.RUNNING]
-            # With retries, the newer of two running tasks has not lasted the monitor time yet.
+            # With retries, the newer of two running tasks has not run for the monitor time yet.
             retained = running[:1] if retries_failed_tasks(self.service) else running[-1:]
             for task in (t for t in slot.live if t not in retained):
                 self._stop_replaced(slot, task, step.why)

@@ -47,7 +47,7 @@ def scale_changes(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
 
 
 def with_count_kept(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec that `service` is rolled back to. If that ends autoscaling, it gets the current count."""
+    """Return the spec for a rollback. If the rollback turns autoscaling off, the current replica count is kept."""
     if service.spec.autoscale is None or spec.autoscale is not None or spec.mode.replicated is None:
         return spec
     return replace(spec, mode=ServiceMode(replicated=ReplicatedMode(desired_replicas(snapshot, service))))

@@ -95,7 +95,7 @@ def _recent_crashes(slot: Slot, dead: Task, policy: RestartPolicy) -> int:
 def _restarts(slot: Slot, dead: Task, policy: RestartPolicy) -> int:
     """Count the restarts of this version of the task in this slot, within the policy's window if it has one.
 
-    The window ends at the task's death, not at the time of the call, so a slot that was given up stays so.
+    The window ends at the task's death, not at the time of the call, so a given-up slot is never retried.
     """
     restarted = _attempts(slot, dead)[1:]
     if policy.window_seconds > 0:

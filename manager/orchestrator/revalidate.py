@@ -3,9 +3,9 @@
 Deciding on a large service takes a while, and its tasks change meanwhile. The decision on a slot in which any task has
 changed may now be wrong, so it is dropped and made again; the whole plan is dropped if the service itself has changed.
 The rest is written as decided: slots depend on each other only through the number that may be disrupted at once, and
-disrupting fewer is always allowed. Canary steps do make slots interdependent, since one may be taken because another
-lost its canary, so such a service is decided again entirely. A task's progress towards RUNNING does not count as a
-change.
+disrupting fewer is always allowed. Canary steps do make slots interdependent, since one slot may be updated because
+another lost its canary task, so such a service is decided again entirely. A task's progress towards RUNNING does not
+count as a change.
 
 The changes for one slot are written atomically, because half of them would be misread: a task that was shut down and
 has no successor means that its slot was given up.

@@ -46,7 +46,7 @@ def decide_scaling(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey,
     surplus = len(slots) - desired
     if mode is StableSlots.UNSET:
         if surplus and has_cluster_mount(service.spec.task_template):
-            return ScalingStep(remove=tuple(slots.values())[desired:])  # the user must know whose data stays in use
+            return ScalingStep(remove=tuple(slots.values())[desired:])  # so that users can predict which volumes stay
         return ScalingStep(remove=tuple(slots_to_remove(slots, surplus)) if surplus else ())
     too_high = [slot for slot in slots.values() if int(slot.key) > desired][::-1]
     if not too_high or (surplus and mode is StableSlots.PARALLEL):

@@ -43,7 +43,7 @@ class Slot(Struct, frozen=True):
 def slot_of(key: SlotKey, tasks: tuple[Task, ...]) -> Slot:
     """Return the slot that holds `tasks`, oldest first."""
     if len(tasks) == 1:
-        # Fast path: nearly all of the thousands of slots.
+        # Fast path: nearly every slot has one task.
         is_live = tasks[0].is_live
         return Slot(key, tasks, tasks if is_live else (), is_live and tasks[0].status.state is TaskState.RUNNING)
     live = tuple([t for t in tasks if t.is_live])

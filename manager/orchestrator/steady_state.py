@@ -1,6 +1,6 @@
 """Recognize a replicated service for which reconcile.py would produce an empty plan (pure).
 
-Nearly always every slot has its task and nothing is to be done, whether that task waits for a node, starts or runs. The
+Usually every slot has its task, whether pending, starting or running, and there is nothing to do. The
 leader skips the full decision for such a steady service, and does not look at it again while its tasks only make
 progress. These checks may miss a steady service, but must never accept one that needs a decision: the tests' `World`
 compares `is_steady` with the full decision in every round.

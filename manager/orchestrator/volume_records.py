@@ -27,10 +27,10 @@ from pyswarm.proto.model.objects import Service, Task, VolumeHome
 from pyswarm.proto.model.spec import mounts_of
 
 REMOVED_MAX = 1_000
-"""How many slots of removed services keep their record, the most recent ones: some clusters create services hourly."""
+"""How many records of removed services' slots are kept, newest first. Some clusters create services hourly."""
 
 FORMER_VOLUMES_MAX = 16
-"""Volumes that a slot no longer mounts and that are still remembered, the most recent ones."""
+"""How many volumes that a slot no longer mounts stay in its record, newest first."""
 
 
 def prune_volume_locations(snapshot: Snapshot, being_removed: Iterable[Service]) -> tuple[Change, ...]:

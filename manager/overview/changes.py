@@ -11,7 +11,7 @@ from pyswarm.proto.model.objects import Node, Scale, Service, Task
 
 
 class Selection(Struct, frozen=True):
-    """The objects to send, and those whose task counts to send."""
+    """The nodes and services to send. For the `counted_` ones, task counts are sent."""
 
     nodes: Sequence[Node]
     services: Sequence[Service]
@@ -34,7 +34,7 @@ def select(snapshot: Snapshot, events: Sequence[Event] | None, rights: Rights, *
     counted_node_ids = node_ids | {task.node_id for task in tasks}
     counted_service_ids = service_ids | {task.service_id for task in tasks}
     counted_service_ids |= {obj.id for obj in subjects if isinstance(obj, Scale)}
-    # A node that is lost changes which tasks count as stopping, and a service that is removed which ones are visible.
+    # Losing a node changes which tasks count as stopping, and removing a service changes which tasks are visible.
     counted_service_ids |= {task.service_id for id in node_ids for task in snapshot.tasks_of_node(id)}
     if rights.scope is not None:
         counted_node_ids |= {task.node_id for id in service_ids for task in snapshot.tasks_of_service(id)}
@@ -53,7 +53,7 @@ def select(snapshot: Snapshot, events: Sequence[Event] | None, rights: Rights, *
 
 
 def _moves_to_another_stack(event: Event) -> bool:
-    """The service and all its tasks may then enter or leave the caller's scope."""
+    """Whether a service changed its stack, which may move it and its tasks into or out of the caller's scope."""
     old, new = event.old, event.object
     return isinstance(old, Service) and isinstance(new, Service) and old.stack != new.stack
 

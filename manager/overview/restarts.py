@@ -22,16 +22,16 @@ def restarts_among(snapshot: Snapshot, tasks: Sequence[Task], rights: Rights, *,
 
 
 def restarts_of(service: Service, tasks: Sequence[Task], rights: Rights, *, now: float) -> dict[str, pb.Restarts]:
-    """Return the restarts by the live task's id. A task that runs has none once the last failure is five minutes old.
+    """Return the restarts by live task id. `tasks` are all tasks of the service.
 
-    `tasks` are all tasks of the service.
+    A running task is left out once its slot's last failure is five minutes old.
     """
     running = TaskState.RUNNING
     ended = {(task.slot or task.node_id, task.attempt): task for task in tasks if task.status.state > running}
     restarts = {}
     for task in (t for t in tasks if t.is_live) if ended else ():
         slot, count = task.slot or task.node_id, 0
-        while (earlier := ended.get((slot, task.attempt - count - 1))) and _is_restart(service, task, of=earlier):
+        while (earlier := ended.get((slot, task.attempt - count - 1))) and _is_restart(service, task, earlier=earlier):
             count += 1
         if not count:
             continue
@@ -48,6 +48,8 @@ def restarts_of(service: Service, tasks: Sequence[Task], rights: Rights, *, now:
     return restarts
 
 
-def _is_restart(service: Service, task: Task, *, of: Task) -> bool:
-    is_same_run = (of.spec_version, of.job_iteration) == (task.spec_version, task.job_iteration)
-    return is_same_run and (of.state.is_failure or (of.state is TaskState.COMPLETE and not service.spec.mode.is_job))
+def _is_restart(service: Service, task: Task, *, earlier: Task) -> bool:
+    is_same_run = (earlier.spec_version, earlier.job_iteration) == (task.spec_version, task.job_iteration)
+    return is_same_run and (
+        earlier.state.is_failure or (earlier.state is TaskState.COMPLETE and not service.spec.mode.is_job)
+    )

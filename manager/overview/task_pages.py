@@ -20,7 +20,7 @@ def task_page(snapshot: Snapshot, rights: Rights, request: pb.ListTaskPageReques
         task
         for service, service_tasks in _candidates(snapshot, request)
         if rights.shows(service) and request.stack in ("", service.stack) and request.service_id in ("", service.id)
-        for task in _listed(service_tasks, request)
+        for task in _ordered_tasks(service_tasks, request)
     ]
     limit = min(request.limit or PAGE_TASKS_MAX, PAGE_TASKS_MAX)
     return tasks[request.offset : request.offset + limit], len(tasks)
@@ -47,7 +47,7 @@ def _by_name(services: Iterable[Service | None]) -> list[Service]:
     return sorted(filter(None, services), key=lambda service: service.spec.name.casefold())
 
 
-def _listed(tasks: Sequence[Task], request: pb.ListTaskPageRequest) -> list[Task]:
+def _ordered_tasks(tasks: Sequence[Task], request: pb.ListTaskPageRequest) -> list[Task]:
     """Order one service's tasks by slot with the newest first, and leave out the history unless it is requested."""
     if not tasks:
         return []

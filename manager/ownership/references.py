@@ -31,7 +31,7 @@ class Need(IntEnum):
 
 
 class Dependent(NamedTuple):
-    """A stored object that uses another. `spec` is the service that it describes, if it refers to it through one."""
+    """A stored object (`holder`) that uses another. `spec` is set if the reference is in a service spec."""
 
     holder: Object
     need: Need

@@ -57,7 +57,7 @@ def owning_stacks(snapshot: Snapshot, name: str) -> set[str]:
 
 
 def possible_stacks(snapshot: Snapshot, name: str) -> set[str]:
-    """Return the stacks that can have left the data of a volume without a known owner; none if no data is known.
+    """Return the stacks that may have created a volume whose owner is not recorded; none if it has no known data.
 
     `a_b_data` can be from stack `a` or `a_b`. The name of the service that mounted it narrows that down, and a service
     called `a_b` may have been outside any stack.
@@ -97,7 +97,7 @@ def record_owners(snapshot: Snapshot, services: Iterable[Service]) -> Plan:
     touched: defaultdict[str, set[str]] = defaultdict(set)
     for service in services:
         for use in volumes_used(service.spec):
-            # A scope has only names with an underscore, so other volumes need no record.
+            # Scoped users can use only volume names that contain an underscore, so others need no record.
             if "_" in use.prefix and not _is_already_owned(snapshot, snapshot.find(VolumeOwner, use.name), service):
                 touched[use.name].add(service.id)
     mounters = _Mounters(snapshot)

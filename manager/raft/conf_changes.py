@@ -53,7 +53,7 @@ class LeaderChecks(Protocol):
     def is_down(self) -> bool: ...
 
     def must_have_quorum(self, *, of_all: bool = True) -> None:
-        """Raises NotLeader, Unavailable."""
+        """Raise NotLeader, or Unavailable if `of_all` is set and no majority is reachable."""
 
     async def until_ready(self) -> None:
         """Wait until this leader has applied an entry of its term. Raises NotLeader, Unavailable."""

@@ -53,6 +53,7 @@ class LeaderOperations:
             raise self.not_leader()
 
     def must_have_quorum(self, *, of_all: bool = True) -> None:
+        """Raise unless this member leads and, if `of_all` is set, can reach a majority."""
         self.require_leader()
         self._step.check_for_stall()
         if of_all and not self._group_view.hears_majority():

@@ -31,7 +31,7 @@ class PeerReport(Struct, frozen=True, kw_only=True):
     contact_seconds: float | None = None
     """Time since its last message; None if there was none since the reporting member started."""
     match_index: int | None = None
-    """It holds all entries up to this one, durably."""
+    """The last index that the peer has stored durably."""
 
 
 class MemberReport(Struct, frozen=True, kw_only=True):

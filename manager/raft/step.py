@@ -1,8 +1,8 @@
 """The Raft event loop step: tick the core, start the next journal write, and notify waiters. Nothing polls.
 
 Every event (a message, a proposal, a finished write, a timer) schedules a step, and events in the same loop iteration
-share one. fsync runs in a thread, so heartbeats continue while the disk is slow; messages that depend on it wait in the
-guard's gate. Any error here stops the member, through the engine's `fail`.
+share one. fsync runs in a thread, so heartbeats continue while the disk is slow; messages that depend on it are held by
+guard/gate.py. Any error here stops the member, through the engine's `fail`.
 """
 
 import asyncio
@@ -323,7 +323,7 @@ class EngineStep:
         """Publish leadership changes, and complete confirmed reads."""
         is_leader = self._core.is_leader
         published = self.board.current
-        # A leader that is ready stays so for its term.
+        # A leader that is ready stays ready for its whole term.
         if not (is_leader and published.is_ready and published.term == self._journal.term):
             leader = self._group_view.leader()
             is_ready = is_leader and self._core.raftLastApplied >= self._barrier_index

@@ -94,7 +94,7 @@ class LinkHandler(Protocol):
         """The link to a peer was lost. Repeated when the peer's own stream ends as well."""
 
     def on_removed(self, by: Member) -> None:
-        """A manager of our cluster refuses us, because our node was removed."""
+        """Called when another manager reports that this node was removed from the cluster."""
 
 
 class ClockExchange(Protocol):

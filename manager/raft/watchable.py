@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class Watchable(Generic[T]):
-    """One value, many watchers, nothing queued. Used from one event loop."""
+    """Holds one value for many watchers, without a queue. Used from one event loop."""
 
     def __init__(self, initial: T) -> None:
         self._current = initial

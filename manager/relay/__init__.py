@@ -5,6 +5,6 @@ relay.py        the relaying manager's side of a call, from the request to the l
 streams.py      one stream's state, and the table of open streams with its limits
 budget.py       the token bucket that bounds the CPU time spent on relaying (pure)
 authorizer.py   the leader's side: resolve, check, record, and invite the node
-targets.py      which task a target means (pure)
+targets.py      resolves a target to a task (pure)
 permissions.py  who may do what in a task, and the audit action (pure)
 """

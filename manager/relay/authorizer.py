@@ -35,7 +35,7 @@ class Authorizer:
         self._recorder = recorder
 
     async def authorize(self, stream_id: str, request: pb.RelayRequest) -> pb.RelayedTask:
-        """Return the task whose node was invited to the stream, on the manager that the caller called."""
+        """Authorize a stream, invite the task's node to connect to the relaying manager, and return the task."""
         rule, rights = rule_of_request(request), caller_rights()
         address = self._relay_address()
         await self._consensus.read_barrier()

@@ -18,7 +18,7 @@ BURST_SECONDS: Final = 0.02
 
 SMALL_BYTES: Final = 4096
 SMALL_PART: Final = 0.8
-"""Small messages, such as keystrokes, do not wait for large ones, and may take this part of the share."""
+"""Small messages, such as keystrokes, do not wait for large ones, and may use this fraction of the CPU share."""
 
 
 class RelayBudget:

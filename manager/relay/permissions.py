@@ -1,4 +1,4 @@
-"""Decide whether a caller may enter a task, and name the operation for the audit log (pure).
+"""Decide whether a caller may access a task (exec, attach, cp), and name the operation for the audit log (pure).
 
 Stack scopes are applied earlier: the target is resolved in the part of the cluster that the caller sees.
 """

@@ -269,7 +269,7 @@ async def _next_output(stream: Stream) -> bytes | None:
 
 
 async def _until_call_ends(messages: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
-    """Yield the requests of a call that may end at any time, after which gRPC raises instead of ending them."""
+    """Yield the requests of a call that may end at any time, after which gRPC raises an error on reading."""
     with suppress(grpc.aio.BaseError):
         async for message in messages:
             yield message

@@ -97,7 +97,7 @@ class StreamTable:
 
     @contextmanager
     def opened(self, request: pb.RelayRequest, inputs: AsyncIterator[bytes] | None = None) -> Iterator[Stream]:
-        """Hold a stream of the current caller. Raises ResourceExhausted."""
+        """Open a stream for the current caller, and close it on exit. Raises ResourceExhausted."""
         user_id = current_caller().user_id
         self._check_limits(user_id)
         stream = Stream(self._entropy.new_id(), request, inputs)
@@ -111,7 +111,7 @@ class StreamTable:
             self._counts -= Counter([user_id])
 
     async def claim(self, stream_id: str, direction: Direction) -> Stream:
-        """Return the stream for the calling node. Raises NotFound, the same for every kind of wrong id."""
+        """Return the stream for the calling node. Raises the same NotFound for every kind of invalid id."""
         stream = self._streams.get(stream_id)
         if stream is None:
             raise unknown_stream()

@@ -1,4 +1,4 @@
-"""Choose the task that a relayed request refers to, or explain why there is none to enter (pure).
+"""Choose the task that a relayed request refers to, or explain why none is available (pure).
 
 A reference to a task follows common/rules/reference_resolution.py. This module adds services as targets.
 """
@@ -23,8 +23,10 @@ _LISTED_MAX: Final = 3
 def choose_task(snapshot: Snapshot, target: str, *, any_task: bool, can_relay: Callable[[str], bool]) -> Task:
     """Return the task that `target` names, if it has a process and its node is up.
 
-    With `any_task`, a service means its best task, preferably on a node for which `can_relay` holds. This may scan all
-    tasks. Raises NotFound, InvalidArgument (ambiguous), FailedPrecondition (not running), Unavailable (node down).
+    With `any_task`, a service resolves to one of its tasks, preferably on a node for which `can_relay` is true.
+    This may scan all tasks.
+
+    Raises NotFound, InvalidArgument (ambiguous), FailedPrecondition (not running), Unavailable (node down).
     """
     match = _find(snapshot, target)
     task = match if isinstance(match, Task) else _task_of(snapshot, match, any_task=any_task, can_relay=can_relay)
@@ -76,7 +78,7 @@ def _task_of(snapshot: Snapshot, service: Service, *, any_task: bool, can_relay:
     if len(tasks) > 1 and not any_task:
         raise InvalidArgument(
             f"service {name} has {len(tasks)} running tasks, and this command needs one",
-            remedy=f"Name one of them: {_some_names(snapshot, tasks)}.",
+            remedy=f"Name one of them: {_example_names(snapshot, tasks)}.",
         )
 
     def rank(task: Task) -> tuple[bool, bool, bool, int, str, str]:
@@ -87,7 +89,7 @@ def _task_of(snapshot: Snapshot, service: Service, *, any_task: bool, can_relay:
     return min(tasks, key=rank)
 
 
-def _some_names(snapshot: Snapshot, tasks: Sequence[Task]) -> str:
+def _example_names(snapshot: Snapshot, tasks: Sequence[Task]) -> str:
     ordered = sorted(tasks, key=lambda task: (task.slot, task.node_id, task.id))
     names = dict.fromkeys(task_name(snapshot, task) for task in ordered[:_LISTED_MAX])
     return ", ".join(names) + ", ..." * (len(tasks) > _LISTED_MAX)

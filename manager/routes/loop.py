@@ -1,4 +1,4 @@
-"""The leader's loops for routes: the proxy's, which commits what proxy_plan.py decides, and the certificates'.
+"""The leader's two loops for routes: one commits what proxy_plan.py decides, the other manages certificates.
 
 Until a cluster has had a route, they only wait for the proxy's network, and their code is not imported.
 """

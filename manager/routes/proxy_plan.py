@@ -105,7 +105,7 @@ class _Payloads:
 def _certificates(
     snapshot: Snapshot, routes: Sequence[ServiceRoute], payloads: _Payloads
 ) -> Iterator[tuple[str, Secret]]:
-    """Yield each host's secret. The proxy gets a cleaned copy of a user's, since one bad file fails all its hosts."""
+    """Yield each host's secret. Users' secrets are copied in normalized form: one bad file would break all hosts."""
     served_ids = served_certificates(snapshot)
     for host, name in {route.host: route.certificate for route, _ in routes if route.protocol == "https"}.items():
         if not name:

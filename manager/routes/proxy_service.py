@@ -34,7 +34,7 @@ from pyswarm.proto.model.states import Availability, TaskState
 
 
 def proxy_service_spec(snapshot: Snapshot, settings: ProxySpec, container: ContainerSpec) -> ServiceSpec:
-    """`settings` must include the defaults. If no node can run the proxy, one task stays pending for `why`."""
+    """`settings` must include the defaults. If no node can run the proxy, a pending task shows the reason."""
     current = proxy_service(snapshot)
     return ServiceSpec(
         name=PROXY_NAME,

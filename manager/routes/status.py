@@ -50,9 +50,9 @@ def with_route_facts(snapshot: Snapshot, explanation: Explanation, *, now: float
     in_stack = [item for item in all_routes(snapshot) if service is not None and item.service.stack == service.stack]
     routes = [item.route for item in with_shared_certificates(snapshot, in_stack) if item.service.id == explanation.id]
     statuses = [(route, certificate_status(snapshot, route, now=now)) for route in routes]
-    listed = sorted(statuses, key=lambda item: not (item[1] and item[1].error))[:EXPLAINED_ROUTES_MAX]
-    facts = [f"route {format_route(route)}: {_certificate_text(status, now)}" for route, status in listed]
-    if len(routes) > len(listed):
+    explained = sorted(statuses, key=lambda item: not (item[1] and item[1].error))[:EXPLAINED_ROUTES_MAX]
+    facts = [f"route {format_route(route)}: {_certificate_text(status, now)}" for route, status in explained]
+    if len(routes) > len(explained):
         facts.append(f"`pyswarm route ls` lists all {len(routes)} routes")
     facts += [
         f"requests for {format_address(route)} still go to service {item.previous.spec.name}, until this one is ready"
@@ -62,7 +62,7 @@ def with_route_facts(snapshot: Snapshot, explanation: Explanation, *, now: float
     problem, _, proxy_remedy = proxy_problem(snapshot).partition("\n")
     if problem:
         facts.append(problem)
-    remedies = dict.fromkeys(filter(None, [proxy_remedy, *(status.remedy for _, status in listed if status)]))
+    remedies = dict.fromkeys(filter(None, [proxy_remedy, *(status.remedy for _, status in explained if status)]))
     return replace(explanation, facts=(*explanation.facts, *facts), remedies=(*explanation.remedies, *remedies))
 
 

@@ -1,9 +1,9 @@
 """Affinity and anti-affinity filter: which nodes a task may share with the tasks of other services (pure).
 
 Anti-affinity is symmetric: tasks that come later respect the anti-affinities of tasks already on a node. A service with
-an affinity for itself may start anywhere. A node without the topology label is near no other node. Only services with
-affinities, and those that other tasks' anti-affinities select, pay for this filter. Exclusive mounts also depend on a
-node's other tasks, so their filter (writers.py) is applied here too.
+an affinity for itself may start anywhere. A node without the topology label is in no topology domain. The filter runs
+only for services with affinities, and for those that other tasks' anti-affinities select. Exclusive mounts also depend
+on a node's other tasks, so their filter (writers.py) is applied here too.
 """
 
 from collections.abc import Collection, Mapping

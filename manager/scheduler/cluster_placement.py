@@ -43,7 +43,7 @@ class VolumeWait(NamedTuple):
     remedy: str = ""
     unusable: ManagedVolume | None = None
     apart: tuple[str, str] | None = None
-    """A volume that is not with the task's others, and the name of their node."""
+    """If the task's volumes are split: one that is on another node, and the name of the node with the others."""
 
 
 def place_on_cluster_volumes(
@@ -232,7 +232,11 @@ def _state_wait(snapshot: Snapshot, volume: ManagedVolume) -> VolumeWait | None:
 
 
 def _operation_wait(snapshot: Snapshot, volume: ManagedVolume, *, only_holding: bool) -> VolumeWait | None:
-    """Unless `only_holding`, an operation also counts while it still prepares the copy that the task will use."""
+    """Return the wait for a volume operation, if any.
+
+    With `only_holding`, only operations that hold back tasks count. Otherwise so does an operation that is still
+    preparing the copy that the task will use.
+    """
     for operation in snapshot.found_by(VolumeOperation, "volume", volume.name):
         is_replacing = operation.kind in (OperationKind.MOVE, OperationKind.RESTORE, OperationKind.FAILOVER)
         if operation.holds_tasks or (is_replacing and not only_holding):

@@ -1,7 +1,7 @@
 """Write what the leader learns about nodes during their sessions: descriptions, network problems and conditions.
 
 A node is written only when something has changed, in batches with other nodes. Fields that older managers could not
-read are kept here for as long as the session lasts, and are written when the cluster's format rises.
+read are kept here for as long as the session lasts, and are written when the cluster's format is raised.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ class NodeWriter:
         self._numbers: NodeNumbers | None = None
         self._format = _format_of(store.view)
         self._descriptions: dict[str, NodeDescription] = {}
-        """By node, for open sessions: descriptions of which the cluster's format could hold only a part."""
+        """The full description of each connected node whose description the cluster's format can store only in part."""
         self._network_problems: dict[str, tuple[NetworkTrouble, ...]] = {}
         self._reported: dict[str, Conditions] = {}
         """By node, for open sessions: the conditions that its agent reports."""

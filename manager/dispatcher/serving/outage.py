@@ -1,6 +1,6 @@
 """Bring nodes back after an outage of all managers, when live nodes cannot yet be distinguished from lost ones.
 
-The nodes are stored as UNKNOWN, so that a later leader gives them as long as this one. Each is also sent a UDP probe:
+The nodes are stored as UNKNOWN, so that a later leader gives them the same grace period. Each also gets a UDP probe:
 the manager's machine may have come back with another network card, and the nodes' kernels would keep sending to the old
 MAC address for most of a minute. To deliver the probe, this kernel sends an ARP request, which carries its own address.
 """

@@ -17,16 +17,16 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 log = get_logger(__name__)
 
 QUEUED_MAX = 10_000
-"""Calls whose reports may be queued. Further calls wait until the queue has space."""
+"""The maximum number of queued calls. Further calls wait until the queue has space."""
 
 REPORTS_PER_WRITE = 500
-"""Reports folded and written before yielding to the event loop: a few milliseconds."""
+"""Reports written before yielding to the event loop, which takes a few milliseconds."""
 
 ANSWERS_PER_YIELD = 100
 """Calls answered before yielding to the event loop. Each wakes a session, which writes to its agent."""
 
 ATTEMPTS = 50
-"""How often reports are folded again after a conflicting write to the same tasks."""
+"""How many times reports are applied again after a conflicting write to the same tasks."""
 
 Call = tuple[list[Report], asyncio.Future[None]]
 """The reports of one call, and the future that resolves when they are committed."""
@@ -103,7 +103,7 @@ class ReportWriter:
         return batch
 
     async def _write(self, reports: list[Report]) -> None:
-        """Write the changes from the reports, in parts. Reports that conflict with other writes are folded again."""
+        """Write the changes from the reports, in parts. Reports that conflict with other writes are retried."""
         now = self._clock.now()
         reports = [*self._take_due(reports), *reports]
         if not can_store(self._store.view, "TaskStatus.listeners"):

@@ -92,7 +92,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
 
 
 class _PendingSession:
-    """A request for a session, until the session is open: it is admitted by the identity guard, then stored."""
+    """A session that is not open yet. The identity guard must admit it first, and then the node is registered."""
 
     def __init__(self, dispatcher: Dispatcher, caller: Caller, request: pb.OpenSessionRequest) -> None:
         self._dispatcher = dispatcher
@@ -106,7 +106,7 @@ class _PendingSession:
         self._received_at = asyncio.get_running_loop().time()
 
     async def messages(self) -> AsyncGenerator[pb.SessionResponse, None]:
-        """Send the agent keepalives until its session is open. Raises the reason if it gets no session."""
+        """Send the agent keepalives until its session is open. Raises an error if the session is refused."""
         nodes, node_id = self._dispatcher.nodes, self._caller.node_id
         opening = asyncio.create_task(self._open())
         opening.add_done_callback(lambda _: self._must_respond.set())

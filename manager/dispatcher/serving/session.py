@@ -97,7 +97,7 @@ class Session:
         return update
 
     def _take(self, kind: str) -> pb.SessionResponse | None:
-        """Dequeue the waiting message of a kind, to be written."""
+        """Dequeue and return the waiting message of this kind, if there is one."""
         message = self._waiting.pop(kind, None)
         if message is not None:
             self._written.set()
@@ -132,7 +132,7 @@ class Session:
         is_answered = asyncio.Event()
         is_answered.set()
         async for request in requests:
-            check_caller()  # the gate checks only before a response, which some requests do not get
+            check_caller()  # the auth interceptor checks only before responses, and some requests get none
             self._dispatcher.count_heartbeat(self._caller, self._id)
             kind = request.WhichOneof("what")
             if kind == "heartbeat":

@@ -1,4 +1,4 @@
-"""Answer `Dispatcher.SyncTrust`: store a trust report and return what its sender should hold.
+"""Answer `Dispatcher.SyncTrust`: store a trust report and return the roots that its sender should trust.
 
 The I/O side of `trust_reports.py` in the parent package.
 """

@@ -23,7 +23,7 @@ MOVE_TIMEOUT_SECONDS = 300.0
 
 
 class MoveStep(Struct, frozen=True):
-    """What to do now: tasks to stop with the reason, slots that get a new task, and tasks that lose their mark."""
+    """The next actions: tasks to stop (with the reason), slots that get a new task, and moves to cancel."""
 
     stop: tuple[tuple[Task, str], ...] = ()
     replace: tuple[tuple[Slot, str], ...] = ()

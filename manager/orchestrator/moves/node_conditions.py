@@ -1,7 +1,7 @@
 """Decide what node conditions mean for one service's tasks: which are withdrawn, and which updates wait (pure).
 
 A task that has not started is withdrawn if a node in better condition is eligible. A running task is never stopped
-because of a condition. Where replacements go is the scheduler's decision; when they may start is restart.py's.
+because of a condition. The scheduler places the replacements, and restart.py decides when they start.
 """
 
 from typing import Final

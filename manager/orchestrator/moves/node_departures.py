@@ -31,7 +31,7 @@ manager and one for a session.
 """
 
 _DEADLINE_JITTER_SECONDS = 1.0
-"""How much the same deadline may appear to differ from request to request."""
+"""The tolerance for comparing deadlines, which shift slightly when a request is repeated."""
 
 
 def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, now: float) -> Plan:

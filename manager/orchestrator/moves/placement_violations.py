@@ -42,7 +42,7 @@ def _count_violations(snapshot: Snapshot, service: Service, running: list[Task],
         _topology_value(snapshot, task, affinity) for id in selected for task in _running(snapshot, id)
     )
     selects_itself = service.id in selected
-    # A task with an affinity for its own service may be the first of them.
+    # A service's only task cannot violate an affinity for its own service.
     is_alone = selects_itself and tasks_by_domain.total() == 1
     count = 0
     for task in running:

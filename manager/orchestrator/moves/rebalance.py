@@ -119,7 +119,7 @@ def _moves(snapshot: Snapshot, service: Service, table: NodeTable, now: float) -
     fullest = Ranking((loads.path_of(table.infos[id]) for id in movable), loads.rank_of)
     placer = _TrialPlacer(snapshot, table, now)
     while (path := fullest.best()) is not None:
-        # The highest slot of the node that has most of the service.
+        # Take the highest slot from the node with the most tasks of the service.
         task = movable[path[-1]].pop()
         if not movable[path[-1]]:
             fullest.remove(path)
@@ -201,7 +201,7 @@ class _TrialPlacer:
         return self._spreading[1].place(task)
 
     def choose_with_volumes(self, task: Task, revision: Revision, loads: "_Loads") -> str:
-        """As `choose`, for a task that the scheduler would keep with its cluster volumes."""
+        """Like `choose`, but for a task that the scheduler would keep with its cluster volumes."""
         affinity_filter = affinity_filter_for(self._snapshot, revision, self._table)
         for info in sorted(self._table.infos.values(), key=lambda i: (loads.of(i), i.node.id)):
             if not refusal(info, revision, affinity_filter):

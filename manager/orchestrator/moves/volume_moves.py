@@ -23,7 +23,7 @@ def may_wait_for_move(snapshot: Snapshot, task: Task) -> bool:
 def eviction_deadline(snapshot: Snapshot, node: Node) -> float:
     """Return when tasks with cluster volumes stop on a node that is drained or no longer meets their constraints.
 
-    The node's drain timeout does not run while volumes are moved off it, unless it is 0.
+    The node's drain timeout is paused while volumes are being moved off it, unless the timeout is 0.
     """
     since = node.availability_since if is_drained(node) else node.updated_at
     if not node.spec.drain_timeout_seconds:

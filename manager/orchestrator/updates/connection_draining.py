@@ -19,13 +19,13 @@ from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState
 
 TASKS_PER_SLOT_MAX = 3
-"""Bounds the memory that frequent updates can take."""
+"""The maximum number of draining tasks per slot, which bounds the memory used by frequent updates."""
 
 _RESCHEDULE_SECONDS = 2.0
 
 
 def may_drain_connections(snapshot: Snapshot, service: Service, slot: Slot, task: Task) -> bool:
-    """Whether a task may run beside its replacement. A drain delay is the user's own limit, and applies instead."""
+    """Whether a task may keep running alongside its replacement. A configured drain delay takes precedence."""
     revision = snapshot.revision_of(task)
     if revision is None or PROXY_NETWORK not in revision.task_template.networks or task.state is not TaskState.RUNNING:
         return False
@@ -54,7 +54,7 @@ def tasks_that_keep_draining(snapshot: Snapshot, service: Service, slots: Collec
 def stop_first_fallback_at(snapshot: Snapshot, service: Service, *, now: float) -> float:
     """Return when a serving task may be stopped for a new one that fits nowhere (start_first_capacity.py).
 
-    Behind the proxy, the replaced tasks go first, and the scheduler gets time to use what they held.
+    Behind the proxy, the already replaced tasks must stop first, and the scheduler gets time to reuse their resources.
     """
     if PROXY_NETWORK not in service.spec.task_template.networks:
         return now

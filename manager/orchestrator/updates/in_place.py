@@ -35,7 +35,7 @@ def with_files_of(template: TaskSpec, current: TaskSpec) -> TaskSpec:
 
 
 def effective_template(service: Service | None, revision: Revision) -> TaskSpec:
-    """Return what a task of a revision runs with; `service` is the revision's, None when it was removed."""
+    """Return the template that a revision's tasks run with. `service` is None if it was removed."""
     if service is None or service.spec_version == revision.spec_version:
         return revision.task_template
     return with_files_of(revision.task_template, service.spec.task_template)

@@ -38,7 +38,7 @@ FURTHER_PORT_SECONDS: Final = 3.0
 
 
 class PortDeadline(NamedTuple):
-    """At the time `at` the update fails, or else goes on without the port."""
+    """At the time `at`, the update fails if `fails` is set, and otherwise continues without the port."""
 
     at: float
     fails: bool = False

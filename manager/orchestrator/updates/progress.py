@@ -7,7 +7,8 @@ slot; and *proven* when it ran for the whole monitor time. Only a slot's tasks o
 31). A slot that was given up, or has completed and is not restarted, does not block the update.
 
 A task that its node failed to start is not broken: its slot stays unsettled until a retry runs, or until the update as
-a whole has made no progress for the progress deadline. A global task that waits for its node to recover has lapsed.
+a whole has made no progress for the progress deadline. A global task that waits for its node to recover has *lapsed*:
+it counts as neither a success nor a failure.
 
 A slot whose new task lacks a port of its predecessor is unsettled, and in the end may be broken (port_waits.py).
 
@@ -172,7 +173,7 @@ def _due_at(service: Service, task: Task, config: UpdateConfig) -> float:
 def allowed_by_canary(progress: UpdateProgress, config: UpdateConfig) -> int:
     """Return how many slots may be taken: those of the first step whose slots are not all proven yet.
 
-    Another slot stands in for one that lapsed.
+    Each lapsed slot allows one more slot to be taken.
     """
     finished = progress.proven + len(progress.broken)
     for step in config.canary:

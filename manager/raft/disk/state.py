@@ -1,7 +1,7 @@
 """A member's persistent Raft state: the journal, snapshots, and the membership that they imply.
 
     <directory>/journal/    the write-ahead log (wal.py)
-    <directory>/snapshots/  Raft snapshots (snapshots.py), and a marker file that shows the core that one exists
+    <directory>/snapshots/  Raft snapshots (snapshots.py), and a marker file that tells the core that one exists
     <directory>/removed     exists once this node was removed from the cluster; names the manager that reported it
 
 The first manager starts with a snapshot of the empty state, with itself as the only member. Membership is therefore

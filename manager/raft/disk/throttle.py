@@ -28,9 +28,9 @@ class Throttle:
 
     def rest(self) -> None:
         """Sleep if a slice of CPU time has been used since the last pause. Call it between small units of work."""
-        worked = time.thread_time() - self._used
-        if worked >= SLICE_SECONDS and not self._is_urgent.is_set():
-            self._is_urgent.wait(worked * self._pause_factor)
+        cpu_seconds = time.thread_time() - self._used
+        if cpu_seconds >= SLICE_SECONDS and not self._is_urgent.is_set():
+            self._is_urgent.wait(cpu_seconds * self._pause_factor)
             self._used = time.thread_time()
 
     def hurry(self) -> None:

@@ -1,6 +1,7 @@
 """State shared by the parts of the guard: the core, the peers and the current time.
 
-It enforces one rule: the core considers a peer connected exactly while it may send to that peer (`show`, `hide`).
+The core must see a peer as connected only while it may send to that peer; `show` and
+`hide` enforce that.
 Created by guard.py; used by follower.py, snapshot_traffic.py, election_handler.py, leader.py and terms.py.
 """
 

@@ -116,7 +116,7 @@ class _Commands:
     @staticmethod
     def loads(body: bytes) -> Any:
         change = decode_change(body)
-        kind = change.kind if changing_membership.is_on else "in force already"
+        kind = change.kind if changing_membership.is_on else "already applied"
         return [kind, change.member.raft_id, RaftNode(change.member)]
 
     @staticmethod

@@ -2,8 +2,8 @@
 
 A member campaigns when its election timeout expires. It does so much sooner once the stream to the leader has ended,
 which happens immediately when the leader's process dies on a running machine. A live leader is heard again before that
-shorter timeout expires. It does so later while the leader is only stalled, which shows in the TCP acknowledgements that
-its kernel still sends, and after terms were lost to timeouts (backoff.py).
+shorter timeout expires. A member campaigns later than usual after terms were lost to timeouts (backoff.py), and while
+the leader is only stalled, which is detected by the TCP acknowledgements that the leader's kernel still sends.
 
 This adds three rules that the core lacks. Pre-vote: a member campaigns only after a majority has agreed to vote for it,
 so a partitioned member does not depose the leader when it returns. Leader stickiness: a member that heard a leader

@@ -1,7 +1,8 @@
 """Follower message handling: appends and heartbeats. Snapshot chunks go to snapshot_traffic.py.
 
-The core's handling of appends violates the paper in two ways (S1, S2). It therefore receives only appends that already
-match its log, and the reply is built here: it reports how far this log is known to match the leader's, and no further.
+The core's handling of appends violates the paper in two ways (S1 and S2 in records/rules.py). It therefore receives
+only appends that already match its log. The reply is built here, and reports only the prefix of the log that is known
+to match the leader's.
 appends.py decides; this module delivers and replies.
 """
 
@@ -54,7 +55,7 @@ class FollowerHandler:
             self._snapshots.take(node, message)
 
     def _empty_append(self, term: int) -> dict[str, Any]:
-        """Return an append that shows the core only who leads. It carries the local commit index."""
+        """Return an append that only tells the core who leads. It carries the local commit index."""
         committed = self._context.core.raftCommitIndex
         return {"type": "append_entries", "term": term, "commit_index": committed, "entries": []}
 

@@ -19,14 +19,14 @@ Send = Callable[[str, Message], None]
 
 class DurabilityGate:
     def __init__(self, send: Send, *, rules: Rules = ALL_RULES) -> None:
-        self._waits = rules.wait_for_disk
+        self._waits_for_disk = rules.wait_for_disk
         self._send = send
         self._durable = 0
         self._held: deque[tuple[int, str, Message]] = deque(maxlen=HELD_MAX)
 
     def post(self, raft_id: str, message: Message, *, needs: int = 0) -> None:
         """Send `message` as soon as the journal is durable up to `needs`."""
-        if needs <= self._durable or not self._waits:
+        if needs <= self._durable or not self._waits_for_disk:
             self._send(raft_id, message)
         else:
             self._held.append((needs, raft_id, message))

@@ -178,7 +178,7 @@ class SnapshotReceiver:
     """Receives one stream at a time; a newer stream replaces a partly received one."""
 
     def __init__(self, store: SnapshotStore, *, rules: Rules = ALL_RULES) -> None:
-        self._numbered = rules.number_pieces
+        self._checks_order = rules.number_pieces
         self._store = store
         self._stream: int | None = None
         self._writer: SnapshotWriter | None = None
@@ -204,7 +204,7 @@ class SnapshotReceiver:
             RaftSnapshotDamaged: the frame is not valid at this position.
         """
         is_next = chunk.stream == self._stream and chunk.number == self.received
-        if self._writer is None or (self._numbered and not is_next):
+        if self._writer is None or (self._checks_order and not is_next):
             return False
         self._writer.add(chunk.data)
         self.received += 1

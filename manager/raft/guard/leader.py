@@ -78,7 +78,7 @@ class LeaderHandler:
     # -- outgoing messages
 
     def send_append(self, raft_id: str, message: dict[str, Any]) -> None:
-        """Translate the core's append; rule `limit_under_way` (S16) hides a follower whose window is full."""
+        """Translate the core's append. Rule `limit_under_way` (S16) pauses a follower whose window is full."""
         context = self._context
         progress = context.progress[raft_id]
         if "serialized" in message:
@@ -163,7 +163,7 @@ class LeaderHandler:
         """Handle a reply. Return whether the core needs a tick, which it does not for an already committed entry."""
         context = self._context
         progress = context.progress[node.id]
-        was_shown = node.id in context.shown
+        was_connected = node.id in context.shown
         progress.heard_at = context.now
         rewind = None
         if isinstance(message, AppendReply):
@@ -187,7 +187,7 @@ class LeaderHandler:
             next_index = progress.match + 1 if rewind is None else rewind
             self._report_to_core(node, next_index, is_rewind=rewind is not None)
         context.show(node.id)
-        needs_tick = not isinstance(message, AppendReply) or rewind is not None or not was_shown
+        needs_tick = not isinstance(message, AppendReply) or rewind is not None or not was_connected
         return needs_tick or progress.reported > context.committed
 
     @property

@@ -85,8 +85,8 @@ class FollowerProgress:
     ) -> Append:
         """Return the append to send, without the entries that are already in flight.
 
-        `latest` is the leader's last append to any follower. If its content fits, that same object is returned, so that
-        it is encoded once for all followers. Sequence numbers only have to increase.
+        `latest` is the leader's last append to any follower. If it has the same content, that object is returned, so
+        that it is encoded once for all followers. Sequence numbers only have to increase.
         """
         self.sent_at = now
         self.sent_commit = max(self.sent_commit, commit)

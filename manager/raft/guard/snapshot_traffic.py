@@ -24,7 +24,7 @@ class SnapshotFeed:
         self._entropy = entropy
 
     def begin(self, raft_id: str, progress: FollowerProgress) -> None:
-        """Start a transfer in place of the core's. Hiding the follower makes the core leave its send loop."""
+        """Start a transfer in place of the core's. Marking the follower disconnected ends the core's send loop."""
         self._context.hide(raft_id)
         if progress.snapshot is None:
             stream = int.from_bytes(self._entropy.bytes(6), "big")

@@ -100,7 +100,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     """A read waits until a majority has confirmed that this member still leads."""
 
     ready_before_reads: bool = True
-    """A fresh leader answers reads only after an entry of its own term is committed and applied."""
+    """A new leader answers reads only after an entry of its own term is committed and applied."""
 
 
 ALL_RULES = Rules()

@@ -15,7 +15,9 @@ ORDER_GONE: Final = AcmeFailed("refused", "the order is no longer valid", RETRY_
 
 _TYPE_PREFIX: Final = "urn:ietf:params:acme:error:"
 _EXPLANATION_BYTES_MAX: Final = 2048
-"""Stored with each failure. Let's Encrypt's longest, with the link that unpauses a name, has about 1,000 bytes."""
+"""The limit on the CA's explanation, which is stored with each failure. Let's Encrypt's longest is about 1,000 bytes,
+including the link that unpauses a name.
+"""
 
 _DNS_REMEDY: Final = "Point all of the name's public A records at nodes, and remove its AAAA records."
 _EMAIL_REMEDY: Final = "Set another address: `pyswarm proxy update --acme-email ADDRESS`."
@@ -117,6 +119,6 @@ def _with_details(cause: str, problem: AcmeProblem | None) -> str:
 
 
 def _describe(problem: AcmeProblem) -> str:
-    """The code comes last, which keeps a link at the end of the detail apart from any punctuation that follows."""
+    """Describe a problem. The code comes last, so that no punctuation directly follows a link in the detail."""
     name = f"{problem.identifier.value}:" if problem.identifier else ""
     return " ".join(filter(None, (name, problem.detail, problem.instance, f"({problem.code})")))

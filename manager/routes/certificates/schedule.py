@@ -26,7 +26,7 @@ ADVICE_INTERVAL_SECONDS: Final = 6 * _HOUR
 
 _ATTEMPT_BACKOFF: Final = Backoff(first_seconds=2.0, cap_seconds=600.0)
 _ORDER_BACKOFF: Final = Backoff(first_seconds=240.0, cap_seconds=6 * _HOUR)
-"""Even its shortest delays allow only five failed validations in an hour, which is the limit of Let's Encrypt."""
+"""Even at its shortest, this backoff allows only five failed validations per hour, which is Let's Encrypt's limit."""
 
 _SELF_TESTS_BEFORE_ORDER: Final = 3
 """The CA may reach a host that the leader cannot, as behind NAT without hairpinning, so an order is tried anyway."""
@@ -68,7 +68,7 @@ def after_issuance(
     record: HostCertificate, bundle: CertificateBundle, *, secret_id: str, issuer: str, now: float
 ) -> HostCertificate:
     two_thirds = bundle.not_before + (bundle.expires_at - bundle.not_before) * 2 / 3
-    # A short certificate that is backdated may be past two thirds already.
+    # A short-lived certificate that is backdated may already be past two thirds of its lifetime.
     renew_at = max(two_thirds, (now + bundle.expires_at) / 2)
     return replace(
         without_failures(record),
@@ -89,7 +89,7 @@ def after_attempt(
     now: float,
     draw: float,
 ) -> HostCertificate:
-    """Return the record after a job that brought no certificate. `draw` is uniform in [0, 1)."""
+    """Return the record after a job that produced no certificate. `draw` is a random number in [0, 1), for jitter."""
     match outcome:
         case SelfTestFailed():
             return _with_failure(record, outcome, now + _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, draw))
@@ -123,7 +123,7 @@ def _after_failed_order(
         record = replace(record, order=None, ordered_at=now)
     elif job.order.is_untested:
         self_test = SelfTestFailed(record.error, record.remedy)
-    # After an untested order the self-tests go on at their own pace, so that a repair is noticed soon.
+    # After an untested order the self-tests continue on their own schedule, so that a repair is noticed soon.
     delay = _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, draw)
     order_error = failure.error if self_test else ""
     if failure.kind == "rate-limited":

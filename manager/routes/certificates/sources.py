@@ -42,9 +42,10 @@ def is_signed_locally(snapshot: Snapshot, host: str) -> bool:
 
 
 def with_shared_certificates(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> list[ServiceRoute]:
-    """Fill in the secret of another route for each host that it covers, unless the host holds a certificate already.
+    """Give each HTTPS route without a certificate the secret of another route that covers its host.
 
-    Nothing is shared between stacks, so `routes` may be those of one. It parses those stacks' keys, which is slow.
+    Hosts that already have a certificate are skipped. Nothing is shared between stacks, so `routes` may be limited to
+    one stack. This parses the stacks' keys, which is slow.
     """
     waiting = [item for item in routes if _lacks_certificate(snapshot, item.route)]
     stacks = {service.stack for _, service in waiting}
@@ -91,7 +92,7 @@ def _offers(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> Iterator[tupl
             owners[secret_name] = secret.spec.labels.get(STACK_LABEL, "")
             user = "" if owners[secret_name] == service.stack else service.spec.name
             yield from (((service.stack, user, name), secret_name) for name in names)
-        # A wildcard route's certificate already answers the handshakes for all names below it, which are its stack's.
+        # A wildcard route's certificate already answers the handshakes for all subdomains, which belong to its stack.
         for host, secret_name in secret_names.items():
             if host.startswith("*") and owners.get(secret_name) == "":
                 yield (service.stack, "", host), secret_name

@@ -13,7 +13,7 @@ _PROXY_START_SECONDS = 30.0
 
 
 def certificate_status(snapshot: Snapshot, route: Route, *, now: float) -> CertificateStatus | None:
-    """Return None for a plain-HTTP route. `route` is one of `with_shared_certificates`."""
+    """Return None for a plain-HTTP route. `route` must come from `with_shared_certificates`."""
     if route.protocol != "https":
         return None
     if route.certificate:
