@@ -35,8 +35,9 @@ BLOCKED_SECONDS_MAX = 3.0
 
 
 class Goal(Struct, frozen=True):
-    """The service to wait for. `baseline` and `dead_before` record its update status and failed tasks before the
-    request.
+    """The service to wait for.
+
+    `baseline` and `dead_before` hold its update status and its ended tasks from before the request.
     """
 
     service_id: str

@@ -52,7 +52,7 @@ class SlotClock(Struct, frozen=True):
 
 
 class Clocks(Struct, frozen=True):
-    """A service's progress. `slots` is keyed by name and spec version, and `most_done` is the peak of finished slots.
+    """A service's progress. `slots` is keyed by name and spec version. `most_done` is the peak count of done slots.
 
     `surplus` counts the slots that are still to be removed, which an ordered service does one at a time.
     """
