@@ -186,7 +186,7 @@ class NativeMember:
         await self._member.pause()
 
     def _describe(self) -> NodeDescription:
-        """Describe the node for a new session. If its address has changed, restart: that moves the tunnels."""
+        """Describe the node for a new session. If its address has changed, restart to rebuild the tunnels."""
         current = _detect_data_path(self._paths, self._node)
         if current.address and (current.address, current.mtu) != (self._data_path.address, self._data_path.mtu):
             log.warning("the node's data path has changed: restarting", address=current.address, mtu=current.mtu)

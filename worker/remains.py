@@ -2,7 +2,7 @@
 
     python -m pyswarm.worker.remains --root ROOT
 
-A one-shot that pyswarmd runs for `pyswarm leave` when the worker was not running, or was killed before it finished.
+pyswarmd runs this helper during `pyswarm leave` if the worker was not running, or was killed before it finished.
 Standalone containers stay, and lose only the cluster's networks.
 """
 

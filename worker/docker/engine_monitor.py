@@ -1,8 +1,8 @@
 """Watch Docker Engine for the agent: wait for it, and report an outage as a node condition.
 
-Without `live-restore`, containers do not outlast their Engine: it stops them when it shuts down, or after a crash when
-it starts again, and the agent may get no event. After `ABANDON_SECONDS` the agent therefore ends its session, and the
-managers replace the node's tasks. The containers of an Engine that only hangs keep running, so they stay assigned.
+Without `live-restore`, the Engine stops its containers when it shuts down or restarts after a crash, and the agent may
+get no event. After `ABANDON_SECONDS` the agent therefore ends its session, and the managers replace the node's tasks.
+If the Engine merely hangs, its containers keep running, so their tasks stay assigned.
 """
 
 import asyncio

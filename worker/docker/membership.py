@@ -129,7 +129,7 @@ async def leave(paths: NodePaths, *, files: SecretFilesPort) -> tuple[str, ...]:
 async def remove_tasks(paths: NodePaths, *, files: SecretFilesPort, has_agent_left: bool) -> tuple[str, ...]:
     """Remove the node's containers and their files, and return warnings for the user.
 
-    Unless the agent has already acted on `Stop.LEAVE`, one runs here to notify the managers and stop tasks gracefully.
+    Unless the agent has already handled `Stop.LEAVE`, start a temporary agent to notify the managers and stop tasks.
     """
     try:
         return await _end_containers(paths, files, has_agent_left=has_agent_left)
@@ -184,7 +184,7 @@ async def _check_engine(address: str) -> EngineInfo:
 
 
 def _remove_identity(paths: NodePaths) -> None:
-    # The record goes first: a crash from here on leaves a machine that belongs to no cluster.
+    # Delete the record first, so that after a crash the machine no longer counts as a cluster member.
     paths.node_file.unlink(missing_ok=True)
     node_file.remove_cluster_state(paths)
     remove_agent_status(paths)

@@ -83,16 +83,16 @@ class ImageDistribution:
                     for key in to_hold.keys() - hold_tasks.keys():
                         hold_tasks[key] = group.create_task(hold(to_hold[key]), name=f"keep-{key[0]}")
                     should_serve = bool(self.port) and any(image.may_be_asked_for for image in images)
-                    is_done = await self._set_serving(is_open=should_serve)
+                    is_done = await self._set_serving(enabled=should_serve)
                     with suppress(TimeoutError):
                         async with asyncio.timeout(None if is_done else RETRY_SECONDS):
                             await self.assigned.changed.wait()
         finally:
-            await self._set_serving(is_open=False)
+            await self._set_serving(enabled=False)
 
-    async def _set_serving(self, *, is_open: bool) -> bool:
+    async def _set_serving(self, *, enabled: bool) -> bool:
         """Acquire or release the listener; return whether that succeeded."""
-        if not is_open:
+        if not enabled:
             await self._listener.release(self)
             return True
         try:

@@ -198,7 +198,7 @@ class _Attempt:
                     self.failures[source] = failure  # it may have the other layers
                     break
                 if failure.reason == Reason.ROOT_RETIRED:
-                    await source.close()  # the connection is older than a root rotation
+                    await source.close()  # the connection predates a root CA rotation
                 elif not isinstance(failure, OutOfSequence):
                     self._drop(source, failure)
         raise _NoSource
@@ -255,7 +255,7 @@ class _Attempt:
 class _Relay:
     """One call that passes a layer from a source to the runtime.
 
-    `on_progress` gets the bytes received (by this call or by the pull it waits for) and whether the layer is complete.
+    `on_progress` is called with the bytes received so far (possibly by another pull) and whether the layer is complete.
     """
 
     def __init__(
@@ -284,7 +284,7 @@ class _Relay:
         except SwarmError as error:
             if error.reason != Reason.UNKNOWN_METHOD:
                 raise
-            # During an upgrade, the runtime may still be that of an earlier release.
+            # During an upgrade, the runtime may still be from an earlier release.
             await runtime.AddLayer(self._chunks(None))
             return True
         finally:

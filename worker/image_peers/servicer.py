@@ -25,11 +25,11 @@ STREAMS_PER_READER_MAX = 16
 WAIT_SECONDS = 1.0
 """How long each call to the runtime waits for an image that this node is about to get."""
 PACED_SECONDS = 0.05
-"""Under a rate limit, no chunk takes longer than this, so that every reader sees frequent progress."""
+"""With a rate limit, chunks are split so that each takes at most this long and readers see steady progress."""
 
 
 class LayersServicer(layers_pb2_grpc.LayersServicer):
-    """`is_awaited`: whether this node is about to get an image, by its digest."""
+    """`is_awaited(digest)` returns whether this node is still waiting to receive that image itself."""
 
     def __init__(
         self,

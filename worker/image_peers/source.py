@@ -17,7 +17,7 @@ from pyswarm.worker.image_peers.speed import Speed, Speedometer
 
 CONNECT_TIMEOUT_SECONDS = 1.0
 OPENING_SECONDS = 3.0
-"""How long a node that has only just been assigned the image may refuse connections."""
+"""How long to retry refused connections to a node that was just assigned the image and may not be listening yet."""
 CONNECT_RETRY_SECONDS = 0.05
 
 
@@ -97,7 +97,7 @@ class Source:
     async def _probe_port(self) -> None:
         """Raise PeerPortClosed unless a TCP connection succeeds.
 
-        A busy node's kernel responds at once, long before its TLS does.
+        Even on a busy node, the kernel accepts a connection at once, whereas a TLS handshake can take much longer.
         """
         now = asyncio.get_running_loop().time
         deadline = now() + (OPENING_SECONDS if self._peer.is_new else 0.0)

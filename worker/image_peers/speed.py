@@ -20,7 +20,7 @@ class Speed(Enum):
     FINE = "fine"
     SLOW = "slow"
     STARVED = "starved"
-    """The source forwards all that it receives, but receives little: the registry would be no faster."""
+    """The source is limited by its own slow download, so the registry would be no faster."""
     STALLED = "stalled"
 
 

@@ -25,7 +25,7 @@ class _Backends:
 
 
 class BackendFilter:
-    """Costs nothing while all nodes are reachable; otherwise a step per network and per affected endpoint."""
+    """Does no work while all nodes are reachable. Otherwise the cost is linear in networks and affected endpoints."""
 
     def __init__(self, views: Views) -> None:
         self._filtered = views
@@ -95,7 +95,7 @@ class BackendFilter:
         return replace(view, endpoints=endpoints), change
 
     def _count(self, services: dict[str, _Backends], view: View, deltas: Iterable[Delta[Endpoint]]) -> set[str]:
-        """Return the unreachable backends of the services that got their first reachable one, or lost their last."""
+        """Update the counts. Return the unreachable backends of services that gained or lost reachability."""
         tunnel = tunnel_of(view)
         had_reachable: dict[str, bool] = {}
         for delta in deltas:

@@ -25,16 +25,16 @@ class ManualConnections:
     """A `Follower` that runs after the components it calls. `requests` is a live view of the node's containers."""
 
     def __init__(
-        self, machine: NodeNetwork, overlay: Overlay, names: DnsController, requests: Mapping[str, NetworkRequest]
+        self, host: NodeNetwork, overlay: Overlay, dns: DnsController, requests: Mapping[str, NetworkRequest]
     ) -> None:
-        self._host = machine
+        self._host = host
         self._overlay = overlay
-        self._dns = names
+        self._dns = dns
         self._requests = requests
         self._desired: dict[str, dict[str, str]] = {}
         """Maps each container to its address on each network that it was connected to."""
         self.standalone_endpoints: set[tuple[str, str]] = set()
-        """Container and network of the endpoints that the managers hold for this node's standalone containers."""
+        """The (container, network) pairs for which the managers hold an endpoint of a local standalone container."""
 
     def of(self, id: str) -> dict[str, str]:
         """Return a container's address on each network that it was connected to."""

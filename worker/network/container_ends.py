@@ -23,7 +23,7 @@ log = get_logger(__name__)
 _CAP_NET_ADMIN = 1 << 12
 _BATCH_MIN = 64
 _BATCHES_MAX = 5
-"""When every container needs a comparison, as after a restart, the work is spread over this many calls."""
+"""When every container has to be checked, as after a restart, the work is spread over this many calls."""
 
 
 class ContainerEnd(NamedTuple):
@@ -56,7 +56,7 @@ class ContainerEnds:
         self._self_managed.discard(outer_name)
 
     def restore(self, desired: Callable[[str], ContainerEnd | None]) -> None:
-        """Compare the ends that are new or whose namespace has changed. One container's failure is only logged."""
+        """Check and repair the ends that are new or whose namespace has changed. Failures are only logged."""
         changed = self._watch.changed_namespaces()
         if changed is None or changed:
             names = (name for name, id in self._namespace_ids.items() if changed is None or id in changed)

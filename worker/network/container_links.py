@@ -31,7 +31,7 @@ class NetworkAddress(Struct, frozen=True):
 
 
 class NetworkRequest(Struct, frozen=True):
-    """What a container requests of the node's network: `addresses` on stored networks, or else a `built_in` one."""
+    """A container's network configuration: either `addresses` on user-defined networks, or a `built_in` network."""
 
     id: str
     addresses: tuple[NetworkAddress, ...] = ()

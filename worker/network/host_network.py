@@ -60,7 +60,7 @@ class Attachment(Struct, frozen=True):
 
 
 class NodeNetwork:
-    """A `views.Follower`. Without a `data_path`, the node does not take part in the mesh."""
+    """Implements `views.Follower`. Without a `data_path`, the node does not take part in the mesh."""
 
     def __init__(
         self,
@@ -86,7 +86,7 @@ class NodeNetwork:
         self._host_side: HostSide | None = None
         self._is_started = False
         self._views: Views | None = None
-        """The latest views, if any: the mesh waits for `start`, which provides the ports that are open here."""
+        """The latest views, if any. The mesh is not set up until `start` has provided the locally open ports."""
         self._reached: frozenset[int] | None = None
         self._unreachable: frozenset[int] = frozenset()
         self._engine_prober: EngineProber | None = None

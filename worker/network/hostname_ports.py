@@ -2,8 +2,8 @@
 
 The hostname resolves to the container's address on its first network, while published ports arrive on the link to the
 gateway. Packets that arrive there and match no socket are rewritten to the other address, and replies are rewritten
-back. Nothing is tracked, and packets that match a socket are unchanged. The link to the proxy's network has a table
-of its own that does the same.
+back. Nothing is tracked, and packets that match a socket are unchanged. The link to the proxy's network has its own
+table with the same rules.
 """
 
 from ipaddress import IPv4Address

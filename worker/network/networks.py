@@ -1,6 +1,6 @@
 """The agent's facade for the node's network: join a container to its networks, publish its ports, and remove it.
 
-The components do the work and know nothing of each other: the host side (`host_network.py`), the overlay namespace,
+The work is done by independent components: the host side (`host_network.py`), the overlay namespace,
 DNS, and the data path to other nodes. This module calls them in the right order.
 """
 
@@ -51,7 +51,7 @@ from pyswarm.worker.network.views import Views
 class Networks:
     """Implements `NetworkPort`. Created and used by a thread in the host's network namespace.
 
-    `standalone` has the standalone containers. They are not disturbed when one `Networks` is closed and another is
+    `standalone` manages standalone containers. They are not disturbed when one `Networks` is closed and another is
     started, which is how a node joins and leaves a cluster.
     """
 
@@ -153,7 +153,7 @@ class Networks:
     # -- containers
 
     @property
-    def machine(self) -> NodeNetwork:
+    def host(self) -> NodeNetwork:
         return self._host
 
     @property
@@ -205,7 +205,7 @@ class Networks:
         if not request.addresses:
             return Joined(str(attached.namespace), attached.address, attached.gateway)
         for number, endpoint in enumerate(request.addresses):
-            # Before the link exists: a flow that began without the map would stay unmapped.
+            # Install the port map before creating the link: a flow that began without the map would stay unmapped.
             if endpoint.port_map:
                 await asyncio.to_thread(
                     map_ports,

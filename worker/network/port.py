@@ -20,7 +20,7 @@ LOOPBACK = "127.0.0.1"
 class Joined(Struct, frozen=True):
     """The result of joining: the container's namespace, its own address, and the node's address as seen from there.
 
-    A container that `has_names` uses the node's DNS server.
+    `has_names` is true if the container uses the node's embedded DNS server.
     """
 
     namespace: str
@@ -37,7 +37,7 @@ class NetworkPort(Protocol):
         """Whether `join` needs all of `NetworkRequest.host_ports`. Otherwise free ports are chosen at the start."""
 
     async def start(self, expected: Mapping[NetworkRequest, Ports], /) -> None:
-        """Resume after an earlier agent: keep only what the `expected` tasks have, with the ports that are open."""
+        """Resume after an agent restart: keep the `expected` tasks and their open ports, and remove all others."""
 
     async def run(self) -> None:
         """Do the network's background work until cancelled."""

@@ -1,8 +1,8 @@
 """Map the ports of a task on one of its networks (`NetworkReference.port_map`), by NAT in the task's own namespace.
 
-Packets get there with the task's address as their destination, whether they were sent to it or to a virtual IP, so load
-balancing knows nothing of ports, and each task of a rolling update has the map of its own spec. Published ports arrive
-on another link and are not mapped. The rules last as long as the namespace, also while no worker runs.
+Packets arrive there addressed to the task, even if they were sent to a virtual IP. Load balancing can therefore ignore
+ports, and during a rolling update each task uses the port map from its own spec. Published ports arrive on another link
+and are not mapped. The rules last as long as the namespace, even while no worker is running.
 """
 
 import socket
@@ -19,7 +19,7 @@ from pyswarm.worker.network.kernel.nft import run_once
 from pyswarm.worker.network.overlay.namespace import CONNTRACK_SYSCTLS
 
 _UNMAPPED_MARK: Final = 0x7073_0000
-"""The packet mark of the node's health probes, which name the port that the program listens on."""
+"""The packet mark of the node's health probes, which connect directly to the port that the program listens on."""
 
 
 def map_ports(port_map: Sequence[PortMapping], *, namespace: Path, link: str, addresses: Sequence[str]) -> None:

@@ -74,7 +74,7 @@ class Tunnel:
         if not link.is_up or link.mtu != end.mtu:
             self._set_up(end)
             changed.append(f"link {self.name}")
-        # The uplink already did GRO before decapsulation; trying again costs each packet a queue.
+        # The uplink already did GRO before decapsulation; doing it again would only add a queue.
         self._rtnl.disable_gro(self.name)
         self.index, self._end = link.ifindex, end
         previous, desired = self._existing_and_desired(peers)

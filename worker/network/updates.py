@@ -6,7 +6,7 @@ from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Net
 
 
 class NetworkUpdate(Struct, frozen=True, omit_defaults=True):
-    """The content of one message from the managers. If it `is_complete`, everything that it omits has been removed."""
+    """The content of one message from the managers. With `is_complete`, it replaces the whole previous state."""
 
     is_complete: bool = False
     place: LocalNodeInfo | None = None

@@ -29,9 +29,9 @@ PENDING_UPDATES_MAX = 1_000
 
 
 class ViewSync:
-    """`views` are the views last passed to the followers, which are called in order. `file` is None without a cluster.
+    """Passes view updates to the followers, in order. `file` is None if the node is not in a cluster.
 
-    The followers get them through a `BackendFilter`; `views` and the file keep what the managers sent.
+    The followers receive the views through a `BackendFilter`. `views` and the file hold the unfiltered views.
     """
 
     def __init__(self, file: ViewFile | None, followers: Sequence[Follower]) -> None:

@@ -1,7 +1,7 @@
 """The node's views of its networks and of the mesh, and how updates change them (pure).
 
 `Views` is an immutable snapshot: other threads may read it while the next one is built. A `Follower` keeps something in
-sync with it, and is given the differences. Updates that repeat what is known, as those of a new session do, change
+sync with it, and is given the differences. Redundant updates, such as those at the start of a new session, change
 nothing.
 
 For a local-scope network, only this node's endpoints are kept. Networks that the node created itself are in the views
@@ -103,11 +103,11 @@ class Follower(Protocol):
         """Do a full resync with `views` without interrupting traffic: at start, and after a failure."""
 
     async def follow(self, views: Views, changes: Changes) -> None:
-        """Apply `changes`, which led to `views`, at a cost that depends only on them."""
+        """Apply `changes`, which led to `views`, in time proportional to the size of the changes."""
 
 
 def apply_updates(views: Views, updates: Iterable[NetworkUpdate]) -> tuple[Views, Changes]:
-    """Return the views after these updates, and the changes, at a cost that depends only on the updates."""
+    """Return the views after these updates, and the changes, in time proportional to the size of the updates."""
     draft = _Draft(views)
     for update in updates:
         draft.apply(update)
@@ -139,15 +139,15 @@ class _TrackedMap(Generic[K, V]):
         if is_whole:
             self._changed_keys |= dict.fromkeys(self.now)
             self.now = Map()
-        with self.now.mutate() as changed:
+        with self.now.mutate() as mutation:
             for key in removed:
-                changed.pop(key, None)
+                mutation.pop(key, None)
                 self._changed_keys[key] = None
             for value in values:
                 key = self._key(value)
-                changed[key] = value
+                mutation[key] = value
                 self._changed_keys[key] = None
-            self.now = changed.finish()
+            self.now = mutation.finish()
 
     def deltas(self) -> tuple[Delta[V], ...]:
         candidates = (Delta(self._before.get(key), self.now.get(key)) for key in self._changed_keys)

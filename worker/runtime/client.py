@@ -50,7 +50,7 @@ class RuntimeClient:
         return list((await self.stub.ListImages(pb.ListImagesRequest())).images)
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
-        # Released runtimes ignore the fields that they do not know.
+        # An older runtime would silently ignore fields that it does not know, so check its features first.
         if required := required_runtime_features(config):
             check_runtime_features(required, await self.version())
         request = pb.CreateContainerRequest(id=container_id, config=config)

@@ -47,7 +47,7 @@ class RuntimePort(Protocol):
     async def execute(self, container_id: str, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
         """Run a program in a running container. It is killed after `timeout_seconds`, even if the caller has exited.
 
-        A runtime that cannot kill it reports a timeout, and starts no second one while it hangs.
+        A runtime that cannot kill it reports a timeout, and does not start it again while it is still running.
 
         Raises SwarmError when the container cannot be joined. A missing program is reported as an exit code (126, 127).
         """

@@ -4,8 +4,8 @@
     ..data     a link to that directory; renaming another link over it is the atomic step
     <name>     a link to ..data/<name>
 
-A new name is linked before the step and a removed one is unlinked after it. In between they dangle, so opening them
-fails as if they were absent. The next call cleans up after one that was interrupted.
+Links for new files are created before that step, and links for removed files are deleted after it. Meanwhile these
+links dangle, so opening them fails as if they were absent. If a call is interrupted, the next call cleans up.
 """
 
 import os

@@ -179,7 +179,7 @@ class SecretFiles(PayloadStore):
     async def _ready(self) -> None:
         if self._is_ready:
             return
-        # A second mount would hide the files of the task that made the first.
+        # Mounting twice would hide the files that were written to the first mount.
         async with self._mount_lock:
             self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             if not self._directory.is_mount():

@@ -1,4 +1,4 @@
-"""The contents of secrets and configs, in memory as the managers sent them. Subclasses make files of them."""
+"""The contents of secrets and configs, in memory as the managers sent them. Subclasses write them to files."""
 
 import asyncio
 import posixpath
@@ -59,7 +59,7 @@ class PayloadStore:
         )
 
     def _template_file_text(self, references: Sequence[Reference], target: str) -> str:
-        """Return the content of the task's file that its service calls `target`."""
+        """Return the content of the task's secret or config whose target name is `target`."""
         for reference in references:
             if target in (reference.file.name, posixpath.basename(reference.path)):
                 return self._content(reference).decode()

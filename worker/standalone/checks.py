@@ -1,6 +1,6 @@
-"""The health check of one run of a standalone container: probe it, and report to the runtime, which shows the status.
+"""The health check of one run of a standalone container: probe it, and report its status to the runtime.
 
-As in Docker, a verdict triggers no action. `agent/healthcheck/state.py` interprets the probes.
+As in Docker, an unhealthy container is not restarted. `agent/healthcheck/state.py` interprets the probes.
 """
 
 import asyncio

@@ -21,7 +21,7 @@ _TASK_LABEL = "pyswarm.task"
 
 
 def with_ids(spec: StandaloneSpec, id_of: Callable[[str], str]) -> StandaloneSpec:
-    """Replace the names of containers whose namespaces or volumes are shared with their ids, as names can change."""
+    """Replace references to other containers (shared namespaces and volumes) with ids, because names can change."""
 
     def namespace(mode: str) -> str:
         return OF_CONTAINER + id_of(mode.removeprefix(OF_CONTAINER)) if mode.startswith(OF_CONTAINER) else mode
@@ -77,7 +77,7 @@ def runtime_config(spec: StandaloneSpec, hostname: str) -> pb.ContainerConfig:
         groups=container.groups,
         hostname="" if uses_host_uts else hostname,
         domainname=container.domainname,
-        # The agent removes a container with that label if it knows no such task.
+        # Drop the task label: the agent removes labelled containers that belong to no known task.
         labels={name: value for name, value in container.labels.items() if name != _TASK_LABEL},
         annotations=spec.annotations,
         mounts=[to_message(mount, types_pb2.Mount) for mount in container.mounts],
@@ -109,7 +109,7 @@ def runtime_config(spec: StandaloneSpec, hostname: str) -> pb.ContainerConfig:
 def hosts_of(
     spec: StandaloneSpec, hostname: str, *, address: str, gateway: str, other_addresses: Sequence[str] = ()
 ) -> list[str]:
-    """Return the "name:address" lines for one run. A container that cannot reach its node gets no name for it."""
+    """Return the "name:address" lines for one run. Entries without an address are omitted."""
     container = spec.container_spec
     entries = (host.partition(":") for host in container.extra_hosts)
     hosts = [(name, gateway if target == HOST_GATEWAY else target) for name, _, target in entries]

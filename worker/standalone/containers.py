@@ -40,7 +40,7 @@ _ALIVE = (Phase.UP, Phase.WAITING)
 
 
 class Containers:
-    """Methods that return a bool return whether there was anything to do. `exist` is set with the first container."""
+    """Methods that return a bool return whether they did anything. `has_any` is set once a container is created."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Containers:
     ) -> None:
         self._table, self._controller, self._networks, self._entropy = table, controller, networks, entropy
         self._runtime = runtime
-        self.exist = asyncio.Event()
+        self.has_any = asyncio.Event()
 
     async def create(self, requested: StandaloneSpec) -> Entry:
         name = requested.name and normalize_name(requested.name)
@@ -74,7 +74,7 @@ class Containers:
         spec = replace(spec, name=name or generate_name(container_id, self._table.by_name))
         request = pb.CreateContainerRequest(id=container_id, config=config.runtime_config(spec, hostname))
         entry = self._table.add(ContainerRecord(container_id, hostname, spec))
-        self.exist.set()
+        self.has_any.set()
         async with entry.lock, entry.changing():
             try:
                 # Write the journal first: if the worker dies in between, the next worker drops the leftover record.
@@ -155,7 +155,7 @@ class Containers:
             await self._runtime.stub.TellEvent(pb.ContainerEvent(action="restart", id=entry.id))
 
     async def kill(self, entry: Entry, signal: str) -> None:
-        """SIGKILL returns once the container exits. It and the container's stop signal suspend the restart policy."""
+        """Send a signal, and with SIGKILL wait for the exit. SIGKILL and the stop signal suspend the restart policy."""
         _check_stop(None, signal)
         is_sigkill = signal.upper().removeprefix("SIG") in ("", "KILL", "9")
         async with self._locked(entry):
@@ -284,7 +284,7 @@ class Containers:
                     self._controller.schedule(entry)
 
     async def _reconcile_with_runtime(self, entry: Entry) -> None:
-        """The caller may have seen a die event that has not reached the worker yet."""
+        """Query the runtime first: the caller may have seen a `die` event that has not reached the worker yet."""
         entry.is_stale = True
         await self._reconcile_before_request(entry)
 

@@ -1,7 +1,7 @@
 """Reconcile standalone containers after an exit, a boot or a restart delay. `lifecycle.py` chooses the steps.
 
 Any event that may have changed a container schedules a reconciliation, which takes steps until none is due. An idle
-container has no asyncio task. User operations are in `containers.py`, which also takes its steps here.
+container has no asyncio task. User operations are in `containers.py`, which calls this module to run the steps.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ _FOREVER_SECONDS = 10 * 365 * 86400.0
 
 
 class Controller:
-    """`tasks` owns its background work. All methods except `schedule` and `stop` require the container's lock."""
+    """Background work runs in `tasks`. All methods except `schedule` and `stop` require the container's lock."""
 
     def __init__(
         self,
@@ -124,7 +124,7 @@ class Controller:
             )
         except Exception as error:
             entry.is_stale = True
-            # Without a response from the runtime it may be running; the next reconciliation finds out.
+            # If the runtime did not respond, the container may be running. The next reconciliation will find out.
             entry.may_be_starting = is_requested and isinstance(error, Unavailable)
             if not entry.may_be_starting:
                 await self._leave_networks(entry)

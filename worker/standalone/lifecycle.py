@@ -115,7 +115,7 @@ def removing(state: LifecycleState, *, with_volumes: bool) -> LifecycleState:
 def after_exit(
     state: LifecycleState, spec: StandaloneSpec, observed: ObservedState, *, now: float, is_restarted: bool = False
 ) -> LifecycleState:
-    """`is_restarted`: it was stopped by a restart operation, which is about to start it again."""
+    """Return the state after an exit. `is_restarted` means that a restart operation stopped the container."""
     was_started = state.was_started or observed.started_at > 0
     is_stopped = state.is_stopped or (observed.was_stopped and not is_restarted)
     resting = replace(state, phase=Phase.RESTING, was_started=was_started, is_stopped=is_stopped)
@@ -134,8 +134,10 @@ def restarts_after(state: LifecycleState, spec: StandaloneSpec, *, has_failed: b
 
 
 def after_failed_start(state: LifecycleState, spec: StandaloneSpec, *, now: float, by_policy: bool) -> LifecycleState:
-    """A manual start returns the error to the user. A restart policy keeps trying: after a boot, a dependency such as a
-    cluster network or the container whose namespace it shares may come up later.
+    """Return the state after a failed start.
+
+    A manual start returns the error to the user. A restart policy keeps trying, because after a boot a dependency (a
+    cluster network, or a container whose namespace is shared) may come up later.
     """
     resting = replace(state, phase=Phase.RESTING)
     if spec.auto_remove:

@@ -35,7 +35,9 @@ class NameResolution:
         self._sending = asyncio.Lock()
         self._sent: dict[str, pb.UpdateContainerNetworkRequest] = {}
         self._sources: dict[str, tuple[Sandbox | None, StandaloneSpec]] = {}
-        """The inputs from which `at_start` computed a container's names. Without links, there are no others."""
+        """The inputs from which `at_start` computed a container's names. Unless it has links, nothing else affects
+        them.
+        """
         self._link_targets: dict[str, dict[str, str]] = {}
         """For each container with links, the id that each name resolved to, since a target may be renamed."""
 
@@ -57,8 +59,10 @@ class NameResolution:
             await self.update(entry)
 
     async def update(self, entry: Entry) -> None:
-        """Update a running container's files if they are out of date. A failure is logged, and the next call retries:
-        it must not keep the container from being stopped, or another one from starting.
+        """Update a running container's files if they are out of date.
+
+        A failure is only logged, and the next call retries, so that it never prevents a container from stopping or
+        starting.
         """
         if self._pending_request(entry) is None:
             return

@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class LocalServicer(local_pb2_grpc.LocalServicer):
-    """`tasks` owns the work of all calls."""
+    """Calls run in the task group `tasks`, so that they outlive a caller that disconnects."""
 
     def __init__(
         self, table: Table, containers: Containers, networks: StandaloneNetworks, tasks: asyncio.TaskGroup
@@ -93,7 +93,7 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
         )
         old_cache = self._list_cache[request.without_as_sent]
         new_cache: dict[str, tuple[object, bytes]] = {}
-        # A creation may take long, so it is not waited for: clients show the container once the runtime has it too.
+        # Creation can be slow, so do not wait for it. Clients show a container only once the runtime lists it too.
         for entry in (item for item in self._table.by_id.values() if item.is_created or item.change_done):
             sources = entry.record, entry.is_restarting, self._networks.sources_of(entry.id, entry.spec)
             cached_sources, encoded = old_cache.get(entry.id, (None, b""))

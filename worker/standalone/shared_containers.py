@@ -30,7 +30,7 @@ def resolve_shared(spec: StandaloneSpec, containers: Sequence[pb.Container]) -> 
     def id_of(reference: str) -> str:
         match = resolve(reference, candidates)
         if match is None:
-            # Not NotFound: `docker run` would take that to mean the image, and pull it.
+            # Do not raise NotFound: `docker run` would interpret it as a missing image, and pull it.
             raise InvalidArgument(
                 f"No such container: {reference}",
                 remedy="It must be on this node: `pyswarm service ps SERVICE` shows where a task runs.",
@@ -49,8 +49,8 @@ def joinable(network: "Networks") -> list[Sandbox]:
     """Return the containers whose network namespace `--network container:` can join."""
     sandboxes = list(network.standalone.present.values())
     for task_id, request in network.requests.items():
-        on_bridge = network.machine.bridge_address_of(task_id)
+        on_bridge = network.host.bridge_address_of(task_id)
         address = request.addresses[0].address if request.addresses else on_bridge[0] if on_bridge else ""
-        gateway = network.machine.gateway if on_bridge else ""
+        gateway = network.host.gateway if on_bridge else ""
         sandboxes.append(Sandbox(task_id, task_id, address=address, gateway=gateway, has_names=bool(request.addresses)))
     return sandboxes

@@ -1,8 +1,8 @@
 """Keep the network namespace of a stopped container while others share it (`--network container:NAME`).
 
-A process cannot be moved into another namespace. So the owner's next run reuses its previous namespace, which brings
-the containers that stayed there back online. The namespace is pinned under a second name meanwhile, which also outlasts
-the worker.
+A process cannot be moved into another namespace. So the owner's next run reuses its old namespace, which reconnects
+the containers that are still in it. In the meantime the namespace is pinned at a second path, which survives worker
+restarts.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ class SharedNamespaces:
         async with self._provider.locked() as network:
             if self._is_shared(owner_id):
                 self._retained.add(owner_id)
-                await asyncio.to_thread(_pin_copy, network.machine.namespace_of(owner_id), self._directory / owner_id)
+                await asyncio.to_thread(_pin_copy, network.host.namespace_of(owner_id), self._directory / owner_id)
 
     @asynccontextmanager
     async def reused(self, owner_id: str) -> AsyncIterator[None]:
@@ -50,7 +50,7 @@ class SharedNamespaces:
         from pyswarm.worker.network.kernel import namespaces
 
         async with self._provider.locked() as network:
-            pinned = network.machine.namespace_of(owner_id)
+            pinned = network.host.namespace_of(owner_id)
             if self._is_shared(owner_id):
                 await asyncio.to_thread(_reuse, self._directory / owner_id, pinned)
         try:
@@ -70,7 +70,7 @@ class SharedNamespaces:
 
     def _is_shared(self, owner_id: str) -> bool:
         network, mode = self._provider.current, OF_CONTAINER + owner_id
-        return network is not None and any(box.alone_on == mode for box in network.standalone.present.values())
+        return network is not None and any(sandbox.alone_on == mode for sandbox in network.standalone.present.values())
 
 
 def _pin_copy(source: Path, target: Path) -> bool:

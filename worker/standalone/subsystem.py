@@ -35,7 +35,7 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class StandaloneSubsystem:
-    """`tasks` owns all its work, including `run`."""
+    """All of its background work, including `run`, runs in the task group `tasks`."""
 
     def __init__(
         self,
@@ -76,9 +76,9 @@ class StandaloneSubsystem:
             ],
         )
         try:
-            # A watch costs the runtime a message for each change of each task.
+            # Delay the watch until there is a container, because the runtime also sends it every change of every task.
             if not self._table.by_id:
-                await self._containers.exist.wait()
+                await self._containers.has_any.wait()
             await watch_containers(self._runtime, self._table, self._controller.schedule)
         finally:
             self._controller.is_ending = True

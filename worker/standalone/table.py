@@ -35,7 +35,7 @@ class Entry:
     is_stale: bool = True
     """`observed` may be out of date: the runtime has to be queried."""
     may_be_starting: bool = True
-    """The runtime may be executing a start whose response is lost: the last worker's, or one that timed out."""
+    """The runtime may still be executing a start request that timed out or that the previous worker sent."""
     is_created: bool = True
     is_lost: bool = False
     """The runtime no longer has the container."""
@@ -50,7 +50,7 @@ class Entry:
     timer: asyncio.TimerHandle | None = None
     exits: set[asyncio.Future[int]] = field(default_factory=set)
     removals: set[asyncio.Future[int]] = field(default_factory=set)
-    """Callers waiting for its next exit, and for its removal; they get its exit code."""
+    """Futures of the callers that wait for its removal (`exits`: for its next exit). They resolve to the exit code."""
 
     @property
     def id(self) -> str:

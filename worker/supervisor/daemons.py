@@ -51,7 +51,7 @@ MODULES = {
     "pyswarm-agent": "pyswarm.worker.docker.main",
 }
 
-_FORMER_MODULES = {"pyswarm-names": "pyswarm.worker.names.main"}
+_LEGACY_MODULES = {"pyswarm-names": "pyswarm.worker.names.main"}
 """The modules that an earlier release started. Such a process may survive an upgrade, without a pid file."""
 
 _MALLOC_THRESHOLDS = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str(4 << 20)}
@@ -259,8 +259,8 @@ class Daemon:
         if recorded is not None:
             return recorded
         alternatives = [self._arguments, [*self._arguments, UNLOCK_KEYS_FLAG]]
-        if former := _FORMER_MODULES.get(self.name):
-            alternatives.append(["-m", former, "--root", str(self._paths.root)])
+        if legacy_module := _LEGACY_MODULES.get(self.name):
+            alternatives.append(["-m", legacy_module, "--root", str(self._paths.root)])
         unrecorded = Process.with_arguments(*alternatives, besides=self.unkillable)
         if unrecorded is not None:
             unrecorded.write(self.pid_file)
@@ -296,7 +296,7 @@ class Daemon:
         try:
             process.write(self.pid_file)
         except OSError:
-            # The next pyswarmd would not find it, and start another one beside it.
+            # Otherwise the next pyswarmd would not find the process, and would start a second one.
             process.signal(signal.SIGKILL)
             os.waitpid(process.pid, 0)
             raise

@@ -1,6 +1,6 @@
 """Supervise the DNS server `pyswarm-names`: it runs only while the node has a network, on sockets that outlive it.
 
-Containers depend on it, so like them it keeps running when pyswarmd stops. The next pyswarmd takes over its sockets and
+Containers depend on it, so it keeps running when pyswarmd stops. The next pyswarmd takes over its sockets and
 then replaces it, so an upgrade loses no query.
 """
 

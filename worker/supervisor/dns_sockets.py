@@ -1,7 +1,7 @@
 """The sockets of the DNS server `pyswarm-names`, and their handover between processes (unix(7), SCM_RIGHTS).
 
-Both pyswarmd and the server hold them, so either can be killed: queries wait in them for the next server, and the next
-pyswarmd requests them on the `handover` socket.
+Both pyswarmd and the server hold the sockets, so either process can be killed. Queries stay queued until the next
+server starts, and a new pyswarmd gets the sockets from the server through the `handover` socket.
 """
 
 import fcntl

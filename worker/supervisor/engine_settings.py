@@ -1,4 +1,4 @@
-"""One-shot command: report the Docker API settings in `config.toml` to pyswarmd, which may not import the parser."""
+"""One-shot command: send the Docker API settings in `config.toml` to pyswarmd, which must not import the parser."""
 
 from dataclasses import fields
 from typing import Any

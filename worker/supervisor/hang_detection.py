@@ -2,8 +2,8 @@
 
 Pure: `process_samples.py` takes the samples and `watchdog.py` acts on the verdict.
 
-Elapsed time alone never marks a process as hung. While its event loop is silent, each interval is charged to what the
-process did in it: it was stopped, it slept, or it computed. Time spent waiting for a CPU is charged to nothing, and
+Elapsed time alone never marks a process as hung. While its event loop is silent, each interval is classified by the
+state of the process: stopped, sleeping or running. Time spent waiting for a CPU is not counted, and
 neither is an interval in which the process made I/O progress or the supervisor itself did not run.
 """
 
@@ -150,7 +150,7 @@ def accumulate(evidence: Evidence, sample: Sample, probe: Probe) -> Evidence:
 
 
 def with_baseline(evidence: Evidence, sample: Sample) -> Evidence:
-    """Use the counters of `sample` as the baseline. The last sample had none, since healthy ones skip them."""
+    """Use the counters of `sample` as the baseline. Samples of a healthy process omit the counters."""
     return replace(evidence, last=replace(sample, at=evidence.last.at, heartbeat=evidence.last.heartbeat))
 
 

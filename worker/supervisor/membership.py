@@ -261,7 +261,7 @@ class Membership:
         return {}
 
     async def names(self) -> Response:
-        """Does not take the lock: `leave` holds it while waiting for the worker, which calls this meanwhile."""
+        """Start or stop the DNS server. Takes no lock, because `leave` holds it while the worker makes this call."""
         await self.daemons.names.sync()
         return {}
 
@@ -359,12 +359,14 @@ class Membership:
             await report(f"containers may have been left behind: {error.message}")
 
     async def _reset_node(self, *, with_worker: bool) -> None:
-        """Leave the cluster locally: stop the manager and remove this node's state. Images and standalone containers,
-        with their DNS names, remain. `with_worker`: restart the worker, which may still consider itself a member.
+        """Leave the cluster locally: stop the manager and remove this node's state.
+
+        Images, standalone containers and their DNS names remain. With `with_worker`, also restart the worker, which may
+        still consider itself a member.
         """
         await self.daemons.leave_cluster(with_worker=with_worker)
         self.daemons.manager.unlock_keys = ()
-        # The record goes first: a crash from here on leaves a machine that belongs to no cluster.
+        # Delete the record first, so that after a crash the machine no longer counts as a cluster member.
         self._paths.node_file.unlink(missing_ok=True)
         node_file.remove_cluster_state(self._paths)
         if self.daemons.uses_docker_engine:

@@ -213,7 +213,7 @@ class NodeDaemons:
 
 
 async def _wait_until_listening(socket: Path) -> None:
-    """Wait for a restarting runtime, for the command that follows `init` or `join`. A timeout is not an error."""
+    """Wait until the runtime has restarted, so that the user's next command works. A timeout is not an error."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_RESTART_SECONDS):
             while True:

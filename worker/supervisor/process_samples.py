@@ -51,7 +51,7 @@ def wait_channel(pid: int) -> str:
 
 
 def is_polling(pid: int) -> bool:
-    """Whether the main thread sleeps in epoll. This is one read, where a full sample is dozens."""
+    """Whether the main thread sleeps in epoll. This takes one read, whereas a full sample takes dozens."""
     channel = wait_channel(pid)
     return "epoll" in channel or "ep_poll" in channel
 

@@ -88,7 +88,7 @@ class Process:
 
     @property
     def is_busy(self) -> bool:
-        """Whether its main thread computes, or waits for a processor or a disk."""
+        """Whether its main thread is running, runnable or waiting for disk I/O."""
         stat = read_stat(self.pid)
         return stat is not None and stat.state in "RD"
 
@@ -108,7 +108,7 @@ class Process:
             _reap(self.pid)
 
     async def exits_within(self, seconds: float) -> bool:
-        """Wait for all its threads to exit, and leave its exit status to `ended`."""
+        """Return whether all its threads exit within `seconds`. Does not reap the process; `ended` does that."""
         try:
             descriptor = os.pidfd_open(self.pid)
         except ProcessLookupError:

@@ -1,6 +1,6 @@
 """pyswarmd's timeout for a daemon to come up, and the progress messages that it sends meanwhile.
 
-A slow or throttled machine needs minutes for what takes others a second. The timeout therefore counts only the time in
+A slow or throttled machine can take minutes to start a daemon. The timeout therefore counts only the time in
 which all daemons are idle, which means that they are waiting for something such as a manager behind a firewall.
 """
 

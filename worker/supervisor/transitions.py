@@ -24,7 +24,7 @@ class NewNodeIdentity:
 def first_manager(
     identity: NewNodeIdentity, *, advertise_addr: str, listen_addr: str, raft_id: str, is_new: bool
 ) -> NodeRecord:
-    """The record of a cluster's first manager: of a new cluster, which it must bootstrap, or of a restored one."""
+    """Return the record of a cluster's first manager. It bootstraps a new cluster, but not a restored one."""
     return NodeRecord(
         node_id=identity.node_id,
         cluster_id=identity.cluster_id,
@@ -48,7 +48,7 @@ def joined(
     raft_id: str,
     engine_address: str = "",
 ) -> NodeRecord:
-    """The record of a node that has joined the cluster at `remote`."""
+    """Return the record of a node that has joined the cluster at `remote`."""
     return NodeRecord(
         node_id=identity.node_id,
         cluster_id=identity.cluster_id,
@@ -63,13 +63,13 @@ def joined(
 
 
 def sole_manager(record: NodeRecord, *, advertise_addr: str, raft_id: str) -> NodeRecord:
-    """The node's manager has become the only one of its cluster."""
+    """Return the record after this node's manager has become the only one in its cluster."""
     managers = (_local_manager(record.node_id, advertise_addr, record.port),)
     return replace(record, advertise_addr=advertise_addr, raft_id=raft_id, managers=managers, bootstrap=None)
 
 
 def readdressed(record: NodeRecord, address: str) -> NodeRecord:
-    """The node has a new advertise address."""
+    """Return the record with a new advertise address."""
     local = _local_manager(record.node_id, address, record.port)
     managers = tuple(local if manager.node_id == local.node_id else manager for manager in record.managers)
     # A data path address that equalled the old advertise address follows it.
@@ -83,23 +83,23 @@ def with_data_path(record: NodeRecord, address: str) -> NodeRecord:
 
 
 def with_port(record: NodeRecord, port: int) -> NodeRecord:
-    """The node's manager, whenever it has one, serves at this port."""
+    """Return the record with the port on which the node listens whenever it is a manager."""
     return readdressed(replace(record, port=port), record.advertise_addr)
 
 
 def demoted(record: NodeRecord, promotions: int) -> NodeRecord:
-    """The node runs no manager. Also the first half of a promotion, which must discard any earlier manager's state."""
+    """Return the record of a worker. A promotion applies this first, to discard any earlier manager's state."""
     return replace(record, role="worker", promotions=promotions, bootstrap=None)
 
 
 def promoted(record: NodeRecord, *, raft_id: str) -> NodeRecord:
-    """The node runs a manager that will join the other managers."""
+    """Return the record of a promoted node, whose manager will join the other managers."""
     others = [manager.addr for manager in record.managers if manager.node_id != record.node_id]
     return replace(record, role="manager", raft_id=raft_id, bootstrap=Bootstrap("join", others[0] if others else ""))
 
 
 def became_member(record: NodeRecord) -> NodeRecord:
-    """The node's manager has become a Raft member."""
+    """Return the record after the node's manager has become a Raft member."""
     return replace(record, bootstrap=None)
 
 

@@ -28,7 +28,7 @@ LIMIT_FACTOR_RESET_SECONDS = 600.0
 work can eventually finish it. A process that runs for this long resets them."""
 
 _FAILED_STARTS_REPORTED = 2
-"""The number of consecutive exits before readiness. `Daemon.fails` only notices quick exits."""
+"""Report a daemon after this many consecutive exits during startup. `Daemon.fails` only notices quick exits."""
 _DUMP_SECONDS = 0.2
 _SPAWNER_SEARCHES = 3
 _SPAWNER_SEARCH_SECONDS = 5.0
@@ -48,9 +48,10 @@ class Watchdog:
         self._runtime = DaemonMonitor(runtime, paths.runtime_socket, must_listen=True)
         self._monitors = [
             self._runtime,
-            # The managers move a silent worker's tasks after about 4 s: too soon to replace it, but not to resume it.
-            DaemonMonitor(worker, paths.worker_socket, must_listen=True, resumes=True),
-            DaemonMonitor(agent, resumes=True),
+            # The managers reschedule a silent worker's tasks after about 4 s. That leaves time to resume a stopped
+            # worker, but not to replace it.
+            DaemonMonitor(worker, paths.worker_socket, must_listen=True, auto_resume=True),
+            DaemonMonitor(agent, auto_resume=True),
             # A manager opens its socket only once it has joined, which depends on the other managers.
             DaemonMonitor(manager, paths.manager_socket),
             *(DaemonMonitor(daemon) for daemon in others),
@@ -77,17 +78,17 @@ class Watchdog:
 
 
 class DaemonMonitor:
-    """Follows one daemon across its processes.
+    """Monitors one daemon across restarts.
 
-    `must_listen`: a process that never opens `socket_path` has hung while starting. `resumes`: a stopped or frozen
+    With `must_listen`, a process that never opens `socket_path` counts as hung. With `auto_resume`, a stopped or frozen
     process is resumed at once instead of being replaced later.
     """
 
     def __init__(
-        self, daemon: Daemon, socket_path: Path | None = None, *, must_listen: bool = False, resumes: bool = False
+        self, daemon: Daemon, socket_path: Path | None = None, *, must_listen: bool = False, auto_resume: bool = False
     ) -> None:
         self.daemon = daemon
-        self._socket_path, self._must_listen, self._resumes = socket_path, must_listen, resumes
+        self._socket_path, self._must_listen, self._auto_resume = socket_path, must_listen, auto_resume
         self._observer: ProcessObserver | None = None
         self._problem = ""
         self._failed_starts = 0
@@ -131,7 +132,7 @@ class DaemonMonitor:
         observer = self._observer
         if process == self._replacing or (evidence := observer.observe(now)) is None:
             return
-        if self._resumes and hang_detection.is_suspended(evidence):
+        if self._auto_resume and hang_detection.is_suspended(evidence):
             resume(daemon.name, process)
         verdict = hang_detection.evaluate(evidence, limit_factor=self._limit_factor)
         self._record(verdict, evidence, age_seconds=now - observer.since)
@@ -180,10 +181,10 @@ class DaemonMonitor:
 
 
 class SpawnerMonitor:
-    """Follows the runtime's spawner, the parent of all containers.
+    """Monitors the runtime's spawner, the parent of all containers.
 
-    Resuming it loses nothing, so that comes first. If it has to be killed, its containers keep running, the runtime
-    follows them through pidfds, and the next container start brings a new spawner.
+    A stopped spawner is resumed, because that loses no state. If it has to be killed, its containers keep running, the
+    runtime tracks them through pidfds, and the next container start launches a new spawner.
     """
 
     NAME = "pyswarm-runtime's spawner"

@@ -15,7 +15,7 @@ from pyswarm.common.values.required_volume import RequiredVolume
 log = get_logger(__name__)
 
 HeldVolume = str | RequiredVolume
-"""For a volume that is only kept, the service whose data it holds; otherwise the requirement."""
+"""A `RequiredVolume`, or the name of the owning service for a volume that is only protected from pruning."""
 
 
 class KeptVolumes:

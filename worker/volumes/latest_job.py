@@ -1,8 +1,8 @@
-"""The type through which job code reads its job, without importing `jobs.py`, which imports that code lazily."""
+"""The `LatestJob` type. It has its own module so that the code that runs jobs need not import `jobs.py`."""
 
 from collections.abc import Callable
 
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 LatestJob = Callable[[], pb.VolumeJob]
-"""Return a job as it was last sent: its credentials and its peer's address may change between attempts."""
+"""Returns the latest version of a job, whose credentials and peer address may change between attempts."""

@@ -88,7 +88,7 @@ class VolumeReceiver:
             first = await _next_chunk(chunks, seconds=NO_PROGRESS_SECONDS)
         except SwarmError as error:
             raise _SourceFailed(error, had_begun=False) from error
-        # The job decides where the data goes, whatever the source has sent.
+        # Take the destination from the job, not from the header that the source sent.
         first.header.name, first.header.copy_id = volume.name, volume.copy_id
         seconds = NO_PROGRESS_SECONDS + first.header.size_bytes / DIGEST_BYTES_PER_SECOND_MIN
         source_errors: list[SwarmError] = []

@@ -43,7 +43,7 @@ class TaskVolumes:
     async def create(self, task_id: str, task: TaskSpec) -> str:
         """Create the task's volumes that are missing, and return its directory; "" if it needs none.
 
-        The placeholders in `task` are filled in. Raises InvalidArgument, OSError.
+        The placeholders in `task` must already be filled in. Raises InvalidArgument, OSError.
         """
         if not needs_directory(task):
             return ""

@@ -115,7 +115,7 @@ class RoutedNode:
         return self.own.provider.current
 
     async def periodic_check(self) -> None:
-        await self.networks.machine.resync()
+        await self.networks.host.resync()
 
     async def create_network(self, name: str, **spec: Any) -> None:
         await self.own.catalogue.create(NetworkSpec(name, **spec), ())

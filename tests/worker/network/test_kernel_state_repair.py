@@ -51,7 +51,7 @@ class Topology:
             port = PortBinding(target_port=80, protocol="tcp", host_address="0.0.0.0", host_port=8083)
             presence = Sandbox(OWN_ID, "own", joining=Joining(""), seats=(OWN_ATTACHMENT,), ports=(port,))
             self.node.call(self.node.networks.standalone.put(presence))
-        standalone = Box(self.node.networks.machine.namespace_of(OWN_ID), cluster.stack)
+        standalone = Box(self.node.networks.host.namespace_of(OWN_ID), cluster.stack)
         cluster.stack.callback(lambda: self.node.call(self.node.networks.standalone.remove(OWN_ID)))
         self.places = {"host": self.node.host, "overlay": self.node.overlay, "task": tasks[0], "standalone": standalone}
         for box in (*tasks, standalone, self.node.host, cluster.outside):
@@ -224,14 +224,14 @@ def test_an_intact_node_logs_no_repair_and_reads_no_container(
 
     def check_reads_nothing() -> bool:
         reads.clear()
-        node.call(node.networks.machine.resync())
+        node.call(node.networks.host.resync())
         return not reads
 
     with node.running():
         for number in range(3):
             node.join(NetworkRequest(f"short{number}", publishes=True))
             node.call(node.networks.publish(f"short{number}", [("tcp", 9000, 80)]))
-            node.call(node.networks.machine.resync())
+            node.call(node.networks.host.resync())
         for number in range(3):
             node.call(node.networks.leave(f"short{number}"))
     assert wait_until(check_reads_nothing)
@@ -254,9 +254,9 @@ def test_only_a_container_with_net_admin_keeps_its_own_routes(topology: Topology
     box = node.join(NetworkRequest("vpn"))
     with _process_in(box.path, has_net_admin=has_net_admin):
         box.ip("route", "del", "default")
-        node.call(node.networks.machine.resync())
+        node.call(node.networks.host.resync())
     box.ip("link", "set", "lo", "mtu", "60000")  # the verdict outlasts the process, as when a VPN sidecar crashes
-    node.call(node.networks.machine.resync())
+    node.call(node.networks.host.resync())
     assert ("default" in box.ip("route")) != has_net_admin
     node.call(node.networks.leave("vpn"))
 
@@ -265,7 +265,7 @@ def test_a_replaced_default_route_is_left_alone(topology: Topology) -> None:
     node = topology.node
     box = node.join(NetworkRequest("routed"))
     box.ip("route", "replace", "default", "via", "172.30.0.99")
-    node.call(node.networks.machine.resync())
+    node.call(node.networks.host.resync())
     assert "default via 172.30.0.99" in box.ip("route")
     node.call(node.networks.leave("routed"))
 
@@ -275,7 +275,7 @@ def test_the_namespace_of_a_running_container_is_mounted_again(topology: Topolog
     inode = path.stat().st_ino
     with _process_in(path, has_net_admin=False):
         namespaces.remove(path)
-        topology.node.call(topology.node.networks.machine.resync())
+        topology.node.call(topology.node.networks.host.resync())
     assert path.stat().st_ino == inode
 
 

@@ -151,7 +151,7 @@ async def test_a_frozen_daemon_is_replaced(freeze: Callable[[int], None], node: 
 
 @pytest.mark.kernel
 async def test_a_worker_that_is_stopped_and_frozen_is_resumed_instead(freeze: Callable[[int], None], node: Node):
-    node.monitor = DaemonMonitor(node.daemon, node.paths.runtime_socket, resumes=True)
+    node.monitor = DaemonMonitor(node.daemon, node.paths.runtime_socket, auto_resume=True)
     process = await node.start()
     process.signal(signal.SIGSTOP)
     freeze(process.pid)

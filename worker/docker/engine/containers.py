@@ -33,9 +33,9 @@ RESYNC_SECONDS = 15.0
 INSPECT_SECONDS = 5.0
 """A watch retries later if an inspection takes longer. Inspection waits for a start, which a volume can block."""
 REPLAY_SECONDS: Final = 2
-"""The Engine responds to a request for events before it subscribes, so the latest past events are requested too."""
+"""The Engine responds to an events request before it has subscribed, so recent events are replayed to cover the gap."""
 SIGNAL_SECONDS: Final = 5.0
-"""A signal is attributed to the agent's request, or to the Engine's shutdown, if they are at most this far apart."""
+"""A signal sent within this time of a stop request or of the Engine's shutdown is attributed to that cause."""
 
 _STATE_EVENTS: Final = ("create", "start", "pause", "unpause", "oom", "kill", "die", "rename", "destroy")
 
@@ -51,7 +51,7 @@ class Inspected(NamedTuple):
 
 
 async def inspect_by_name(client: EngineClient, name: str) -> JsonObject:
-    """The result may be any container whose name or id matches. Raises NotFound."""
+    """Inspect the container with this name or id, even if this node did not create it. Raises NotFound."""
     return await client.get(f"/containers/{quote(name, safe='')}/json", action=f"inspect container {name}")
 
 
@@ -195,7 +195,10 @@ class OwnContainers:
                 yield container_ids
 
     def _assume_shutdown(self, reported: dict[str, pb.Container]) -> None:
-        """An Engine that fails just after a foreign signal is stopping all containers, whose events will be lost."""
+        """Assume that the Engine is shutting down if it fails just after a signal that the agent did not request.
+
+        In that case it stops all containers, and the events for those stops are lost.
+        """
         latest = max(self._foreign_signals.values(), key=lambda signal: signal.sent_at, default=None)
         if latest is not None and time.time() - latest.sent_at <= SIGNAL_SECONDS:
             for container in reported.values():

@@ -54,7 +54,7 @@ def create_request(
         "DnsSearch": list(config.dns_search),
         "LogConfig": _log_config(config.log_driver, engine),
         "Memory": config.limits.memory_bytes,
-        # The Engine refuses a limit above the machine's CPUs, although it is the same as a limit of all of them.
+        # The Engine rejects a limit above the machine's CPU count, so the limit is capped at that count.
         "NanoCpus": min(config.limits.nano_cpus, engine.cpus * 10**9 or config.limits.nano_cpus),
         **mounts_json(config.mounts, is_windows=engine.is_windows),
         **(_windows_host_config(config) if engine.is_windows else _linux_host_config(config)),
@@ -103,7 +103,7 @@ def _log_config(driver: types_pb2.LogDriver, engine: EngineInfo) -> Json:
     """Without a driver, the Engine's default applies. Unlike in Docker, json-file has a size limit by default."""
     name, options = driver.name or engine.log_driver or JSON_FILE, dict(driver.options)
     if name == JSON_FILE and options.get("max-size") == "-1":
-        # The Engine has no value for "unlimited", and refuses the options of rotation without a size.
+        # The Engine has no value for "unlimited", and rejects rotation options without a size.
         options = {key: text for key, text in options.items() if key not in ("max-size", "max-file", "compress")}
     elif name == JSON_FILE:
         options = {"max-size": str(LogSettings.largest_file_bytes), "max-file": str(LogSettings.most_files), **options}

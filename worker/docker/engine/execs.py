@@ -49,7 +49,7 @@ class EngineExecs:
             async with asyncio.timeout(timeout_seconds):
                 await self._start(exec_id, output, action)
                 # The output may end before the Engine has recorded the exit.
-                while _is_pending(state := await self._inspect(exec_id)):  # noqa: ASYNC110 - the Engine has no wait
+                while _is_pending(state := await self._inspect(exec_id)):  # noqa: ASYNC110 - the API cannot wait
                     await asyncio.sleep(POLL_SECONDS)
         except TimeoutError:
             self._hanging.setdefault(container_id, {})[command] = exec_id

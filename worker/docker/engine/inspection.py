@@ -81,7 +81,7 @@ def parse_container(inspection: JsonObject, foreign_signal: Signal | None = None
 
 
 def fallback_inspection(entry: JsonObject, name: str, reason: str) -> JsonObject:
-    """Return a substitute for the inspection of a container that does not run, from its entry in a listing."""
+    """Return a substitute for the inspection of a stopped container, built from its entry in a listing."""
     return JsonObject(
         {
             "Id": entry.text("Id"),

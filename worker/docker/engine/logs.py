@@ -18,7 +18,7 @@ from pyswarm.worker.docker.engine.streams import LogDecoder
 
 START_POLL_SECONDS: Final = 0.25
 UNTIL_MARGIN_SECONDS: Final = 0.5
-"""A followed log ends when it has been idle for this long after `until`. The Engine waits for a later line."""
+"""End a followed log after this much idle time past `until`. The Engine would wait for another line first."""
 _ROUNDING_SECONDS: Final = 1e-5
 """The Engine's times are more precise than a float. Requests widen the range by this; the decoder then trims it."""
 

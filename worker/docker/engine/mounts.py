@@ -12,7 +12,10 @@ from pyswarm.proto.v1 import types_pb2
 
 
 def mounts_json(mounts: Iterable[types_pb2.Mount], *, is_windows: bool) -> dict[str, Any]:
-    """Return `Mounts`, `Binds` and `Tmpfs`. In API 1.41 only the last two create a source and take tmpfs options."""
+    """Return the `Mounts`, `Binds` and `Tmpfs` fields.
+
+    In API 1.41, only `Binds` can create a missing source, and only `Tmpfs` accepts tmpfs options.
+    """
     specs, binds, tmpfs = [], [], {}
     for mount in mounts:
         if mount.type == types_pb2.TMPFS:

@@ -72,8 +72,10 @@ class EngineRuntime:
         node_login: NodeLogin | None = None,
         foreign_signals: dict[str, Signal] | None = None,
     ) -> None:
-        """`foreign_signals` records the signals that others sent, by container id. Pass it on to a runtime that
-        replaces this one: without it, a job that the Engine's shutdown stopped would count as complete.
+        """`foreign_signals` records the signals that the agent did not request, by container id.
+
+        Pass it on to any runtime that replaces this one. Otherwise a job that was stopped by the Engine's shutdown
+        would count as complete.
         """
         self._client = client
         self._info = info

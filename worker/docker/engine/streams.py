@@ -103,7 +103,7 @@ class LogDecoder:
         return record
 
     def _split_terminal(self, chunk: bytes) -> list[tuple[int, bytes]]:
-        """There are no frames: a message ends with its newline or, in a split line, where the next time begins."""
+        """Split terminal output, which has no frames. A message ends at a newline or at the next timestamp."""
         buffer = self._terminal
         buffer += chunk
         messages, start, newline = [], 0, -1

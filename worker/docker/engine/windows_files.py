@@ -71,7 +71,7 @@ class WindowsFiles(PayloadStore):
             return b""
 
     def variables(self, *_task: object, **_container: str) -> list[pb.SecretVariable]:
-        """Always empty: `write` refuses secrets in variables."""
+        """Always empty, because `write` rejects secrets that are passed as environment variables."""
         return []
 
     def replace(self, *_task: object, **_container: str) -> tuple[str, ...]:

@@ -1,6 +1,6 @@
-"""Copy one TCP connection between a client and a task, with half-close, backpressure and resets passed on.
+"""Relay one TCP connection between a client and a task, propagating half-close, backpressure and resets.
 
-Uses only the event loop's `sock_*` methods, which Windows' proactor loop has too.
+Uses only the event loop's `sock_*` methods, which Windows' proactor loop also supports.
 """
 
 import asyncio

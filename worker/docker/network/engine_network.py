@@ -100,7 +100,8 @@ class EngineNetwork:
             owners = [request.id for request in self._requests.values() if port in request.host_ports]
             if protocol == "tcp" and not owners:
                 await self._relay.check(number)
-            # Skip the bind test if the port's container already runs (after an agent restart): the Engine has it.
+            # Skip the bind test if the container is already running (after an agent restart): the Engine holds the
+            # port.
             elif protocol in ("tcp", "udp") and not any([await self._addresses.get(id) for id in owners]):
                 bind_port(protocol, number, self._host).close()
 

@@ -170,7 +170,10 @@ class IngressRelay:
     # -- connections
 
     def _admit(self, port: _Port, client: socket.socket, group: asyncio.TaskGroup) -> None:
-        """A port gets at most as many connections as remain free, so a flood of one port does not close the others."""
+        """Accept or reset a new connection.
+
+        A port may not have more connections than there are free slots, so a flood on one port cannot starve the others.
+        """
         if self._connections[port.number] >= self._limit - self._connection_count:
             if not self._is_at_limit:
                 log.warning("too many relayed connections: resetting new ones", port=port.number, limit=self._limit)
@@ -180,7 +183,7 @@ class IngressRelay:
             return
 
         def on_done(_: object) -> None:
-            """A callback, so that it also runs for a task that is cancelled before it has begun."""
+            """Clean up in a callback, which runs even if the asyncio task is cancelled before it starts."""
             client.close()
             self._connection_count -= 1
             self._connections[port.number] -= 1

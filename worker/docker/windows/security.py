@@ -126,7 +126,7 @@ def _security_of(path: Path) -> FileSecurity:
 
 
 def _trusted_accounts() -> frozenset[str]:
-    """The administrator who runs the command owns the files that they created, depending on the machine's policy."""
+    """Include the current user: depending on the machine's policy, an administrator owns the files they create."""
     token = win32security.OpenProcessToken(win32api.GetCurrentProcess(), win32security.TOKEN_QUERY)
     user, _attributes = win32security.GetTokenInformation(token, win32security.TokenUser)
     return SYSTEM_ACCOUNTS | {win32security.ConvertSidToStringSid(user)}

@@ -95,7 +95,7 @@ class AgentService:
 
 
 def _redirect_stderr(paths: NodePaths) -> None:
-    """A service has no standard streams. The root directory is never created here, where it would lack its ACL."""
+    """A service has no standard streams. Do not create the root directory here, because it would lack its ACL."""
     paths.root.stat()
     paths.logs.mkdir(parents=True, exist_ok=True)
     log = BoundedLog(log_file(paths))

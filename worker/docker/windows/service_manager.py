@@ -100,7 +100,7 @@ async def remove_service() -> None:
     """Stop and delete the service, if it is installed. Tasks keep running."""
     if service_state() is None:
         return
-    # Disabled first: a service that has just failed is stopped, but about to be restarted.
+    # Disable it first: a service that has just failed is reported as stopped, but Windows is about to restart it.
     with _service("disable") as service:
         unchanged = win32service.SERVICE_NO_CHANGE
         win32service.ChangeServiceConfig(

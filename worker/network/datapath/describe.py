@@ -138,9 +138,9 @@ def _test_overlay() -> str:
 
 @cache
 def _mesh_lacks() -> str:
-    """Return what the machine lacks for the routing mesh, "" for nothing. Changes nothing.
+    """Return why the machine cannot run the routing mesh, or "" if it can. Changes nothing.
 
-    The kernel is tested rather than its version: distributions backport the egress hook, or leave it out.
+    This tests the kernel instead of checking its version, because distributions backport the egress hook or omit it.
     """
     try:
         run_once(_MESH_RULES)

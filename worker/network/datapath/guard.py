@@ -1,6 +1,6 @@
 """Maintain the rules of `guard_rules.py`, which admit only peers to the data path port, for overlay and mesh alike.
 
-It is the first follower of the views, so a port is guarded before a tunnel listens on it. After the last peer has gone
+The guard receives view updates first, so the port is filtered before a tunnel listens on it. Once the last peer is gone
 the port accepts nothing, and the next resync removes the table; by then the tunnels are gone.
 """
 

@@ -48,8 +48,8 @@ _FRAME_LOST_ERRNOS = (errno.EAGAIN, errno.ENOBUFS)
 class DataPathProber:
     """Created in the host's network namespace.
 
-    `on_reached` gets the numbers of the peers that the mesh's tunnel reaches, whenever that set changes.
-    `on_unreachable` gets the paths that new connections should avoid, whenever that set changes.
+    `on_reached` is called with the numbers of the peers that the mesh's tunnel reaches, whenever that set changes.
+    `on_unreachable` is called with the paths that new connections should avoid, whenever that set changes.
     """
 
     def __init__(

@@ -3,7 +3,7 @@
 A probe is UDP over IPv4, as network cards expect inside a tunnel, between the hardware addresses of two nodes' tunnels.
 It goes to the group and port that RFC 4727 reserves for experiments. No host has joined that group, so its IP stack
 drops the probe, and only the packet socket of `taps.py` receives it. Each frame is preceded by a `virtio_net_hdr`
-(linux/virtio_net.h), with which a packet socket offloads a checksum to the card, as TCP and UDP sockets do.
+(linux/virtio_net.h), which lets a packet socket offload the checksum to the card, as TCP and UDP sockets do.
 """
 
 import struct

@@ -1,8 +1,9 @@
 """Schedule probe rounds for each peer, and evaluate missing answers (pure).
 
-A round on one path is a few attempts, and ends as soon as each kind of probe has been answered. The timeout is counted
-in attempts, so a node that was frozen or behind with its probes blames no peer. It exceeds the managers' heartbeat
-timeout, after which a dead node has left the views, plus the time that a peer needs to learn of this node.
+A round consists of a few attempts on one path, and ends as soon as each kind of probe has been answered. The timeout is
+counted in attempts rather than seconds, so that a node that was frozen or fell behind does not report its peers as
+faulty. It is longer than the managers' heartbeat timeout (which removes a dead node from the views) plus the time that
+a peer needs to learn about this node.
 """
 
 import heapq

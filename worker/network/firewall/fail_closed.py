@@ -1,7 +1,7 @@
 """A tc filter on each bridge that drops packets routed from other interfaces unless the firewall has marked them.
 
-`nft flush ruleset` removes the firewall's table together with its marking rule, but not this filter, which needs no
-process either. So a flush blocks access to containers instead of opening it, even while no worker runs. Formats:
+`nft flush ruleset` removes the firewall's table together with its marking rule, but this filter stays in the kernel.
+A flush therefore blocks access to containers instead of exposing them, even if no worker is running. Formats:
 linux/bpf.h, linux/pkt_cls.h, linux/pkt_sched.h.
 """
 

@@ -95,8 +95,8 @@ class Firewall:
     def cloud_rules(self) -> str:
         """Return the script of `CLOUD_TABLE`, "" on other machines.
 
-        It belongs in the transaction of any table that marks packets for the tc filter: once such a table is back after
-        a flush, the metadata service's replies would reach containers.
+        Apply it in the same transaction as any table that marks packets for the tc filter. Otherwise, once that table
+        is restored after a flush, the metadata service's replies would reach containers.
         """
         return self._cloud_rules_file.read_text() if self._cloud_rules_file.exists() else ""
 
@@ -173,7 +173,7 @@ class Firewall:
         self._tc_error = reason
 
     def _forwards(self, family: Family) -> bool:
-        """Whether pyswarm forwards a family: IPv6 only once a bridge or the mesh has a routable address of it."""
+        """Whether pyswarm forwards an IP version. IPv6 counts once a bridge or the mesh has a routable address."""
         if family == IPV4:
             return True
         links = self._rtnetlink.links()

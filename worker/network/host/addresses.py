@@ -28,7 +28,7 @@ _Entry = str | tuple[str, Joining]
 
 
 class Addresses:
-    """The addresses by task id in `held`, and the file that mirrors them. A node without a cluster has no file."""
+    """Maps task ids to addresses in `held`, and persists them to a file if the node is in a cluster."""
 
     def __init__(self, file: Path | None) -> None:
         self._path = file

@@ -21,7 +21,7 @@ log = get_logger(__name__)
 
 
 class Bridge:
-    """Created or adopted in the calling thread's namespace. The default `subnet` is one that shadows no route."""
+    """Creates or adopts the bridge in the calling thread's namespace. `subnet` defaults to one that no route uses."""
 
     def __init__(self, directory: Path, subnet: IPv4Network | None) -> None:
         directory.mkdir(parents=True, exist_ok=True)

@@ -26,7 +26,7 @@ _ALL_TABLES = (*map(ports.table_of, FAMILIES), *isolation.TABLES)
 
 
 class BridgeRules:
-    """The IPv6 and isolation tables exist from the first container that needs them until the next start."""
+    """The IPv6 and isolation tables are created when a container first needs them, and stay until the next start."""
 
     def __init__(
         self, packet_filter: PacketFilter, *, subnets: Callable[[], frozenset[IPv4Network]], resolver_file: Path
@@ -107,7 +107,7 @@ class BridgeRules:
             tables[ports.table_of(family)] = partial(self.open_ports.table_script, family=family, chains=chains)
         if self._has_isolation:
             table_script = partial(
-                isolation.table_script, containers=self._isolated.values(), has_answering=self._has_reply_only
+                isolation.table_script, containers=self._isolated.values(), has_reply_only=self._has_reply_only
             )
             tables |= dict.fromkeys(isolation.TABLES, table_script)
         return tables

@@ -35,7 +35,7 @@ _MESH_RULES = tuple(
     ("FORWARD", path, MESH, "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT") for path in ("-i", "-o")
 )
 _LOCAL_BRIDGE_RULES = tuple(
-    # Our own table decides what may enter them, and these match all of them without a rule for each.
+    # Our own table filters what enters local bridges. Matching their device group avoids one rule per bridge.
     ("FORWARD", "-m", "devgroup", group, str(LOCAL_BRIDGE_GROUP), *matches, "-j", "ACCEPT")
     for group, matches in (
         ("--src-group", ()),
@@ -62,7 +62,7 @@ class OtherFirewalls:
         self._filter = packet_filter
         self._link = link
         self._refused_rules = ""
-        """The rules of a firewalld that refused to trust the link; it is asked again once they change."""
+        """firewalld's rules at the time it refused to trust the link. The request is retried once they change."""
 
     def add_rules(self, families: Iterable[Family]) -> None:
         """Add any missing rules that let containers' packets through."""

@@ -107,7 +107,7 @@ class HostSide:
 
     @property
     def local_bridges(self) -> "LocalBridges":
-        """Loaded on first use: a node without local networks pays nothing for them."""
+        """Loaded on first use: a node without local networks never imports the module."""
         if self._local_bridges is None:
             from pyswarm.worker.network.local_bridges.local_bridges import LocalBridges
 

@@ -127,14 +127,14 @@ def checked(container: IsolatedContainer) -> IsolatedContainer:
     return container
 
 
-def table_script(table: Table, containers: Iterable[IsolatedContainer], *, has_answering: bool) -> str:
-    """Return a script that creates one of the tables. Without `has_answering`, all containers must allow egress."""
+def table_script(table: Table, containers: Iterable[IsolatedContainer], *, has_reply_only: bool) -> str:
+    """Return a script that creates one of the tables. Set `has_reply_only` if any container has no egress."""
     members: dict[str, list[str]] = {}
     for container in containers:
         for name, parts in _elements(container)[table.family].items():
             members.setdefault(name, []).append(" . ".join(part.text for part in parts))
     lines = (elements("add", table, name, values) for name, values in members.items())
-    chains = _CHAINS[table.family] + (_INPUT if has_answering and table == PACKETS else "")
+    chains = _CHAINS[table.family] + (_INPUT if has_reply_only and table == PACKETS else "")
     return f"table {table} {{\n{chains}}}\n" + "".join(lines)
 
 

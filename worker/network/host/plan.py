@@ -28,7 +28,7 @@ HAIRPIN_PRIORITY = 0x70737700
 
 
 class Family(NamedTuple):
-    """An IP version: nft's keywords for it and its addresses, and which host addresses have published ports."""
+    """An IP version: its nft keyword and address type, and the nft match for addresses that have published ports."""
 
     nft_name: str
     address_type: str
@@ -43,7 +43,7 @@ FAMILIES = (IPV4, IPV6)
 
 
 def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = "") -> str:
-    """Return the chains of the node's table, which masquerade, and jump to `deal` to look up published ports.
+    """Return the chains of the node's table. They masquerade, and jump to the published ports' DNAT chain, `deal`.
 
     Containers' links have an MTU of 1,500, and the host's uplink may have less. Outgoing packets shrink through the
     local kernel's ICMP errors; incoming ones would depend on ICMP from far away, which many networks drop. So the MSS

@@ -122,9 +122,9 @@ class OpenPorts:
         return "".join(lines)
 
     def table_script(self, table: Table, family: Family, chains: str) -> str:
-        """Return a script that creates a table with these ports and `chains`, which may jump to `deal`.
+        """Return a script that creates a table with these ports and `chains`, which may jump to the DNAT chain `deal`.
 
-        `single` is looked up twice: a port may move there while a packet is between the two maps.
+        The map `single` is looked up twice, because a port may move to it from `several` between two lookups.
         """
         return f"""\
 table {table} {{

@@ -1,4 +1,4 @@
-"""Delete the conntrack entries of flows to this node's tasks that no longer lead anywhere.
+"""Delete stale conntrack entries, whose flows point to a task that no longer runs on this node.
 
 Only the first packet is load-balanced, so a UDP client that keeps sending would never reach another task. Methods block
 briefly, as the kernel walks its whole table for each query. Flows to other nodes are in mesh/forwarded_flows.py.

@@ -1,7 +1,7 @@
-"""Netlink dumps of nftables tables and listening sockets in the calling thread's namespace; the alternatives are slow.
+"""List nftables tables and listening sockets over netlink, in the calling thread's namespace.
 
-libnftables reads every element of every map before it lists tables, which takes 0.4 s with 20,000 of them. To show
-listening sockets, `/proc/net/tcp` walks the table of all connections, which takes 8 ms however few there are. Formats:
+The alternatives are slow. libnftables reads every map element before it lists tables, which takes 0.4 s for 20,000
+elements. Reading `/proc/net/tcp` walks the whole connection table, which takes 8 ms even if it is empty. Formats:
 linux/netfilter/nf_tables.h, linux/inet_diag.h.
 """
 

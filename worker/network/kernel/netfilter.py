@@ -32,7 +32,7 @@ def dump(sock: socket.socket, request: bytes, *, of: str) -> Iterator[bytes]:
 
 
 def send_request(sock: socket.socket, request: bytes) -> int:
-    """Return the first errno that the kernel responds with, or 0. It has queued all responses when `send` returns."""
+    """Return the first errno in the kernel's responses, or 0. All responses are queued by the time `send` returns."""
     sock.send(request)
     code = 0
     while True:

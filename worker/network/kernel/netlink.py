@@ -1,4 +1,4 @@
-"""The framing that all netlink protocols share: headers, and attributes that may hold attributes.
+"""The framing that all netlink protocols share: headers and nested attributes.
 
 Pure. Formats: netlink(7), linux/netlink.h.
 """

@@ -36,7 +36,7 @@ class MonitoredPacketFilter(PacketFilter):
     """A `PacketFilter` that distinguishes its own transactions from those of other programs.
 
     The kernel queues a transaction's notifications before the sender's system call returns, each with the sender's
-    netlink port. libnftables does not reveal its port, so it is learned from a transaction that ran alone.
+    netlink port. libnftables does not reveal its port, so it is inferred when only one sender was active.
     """
 
     def __init__(self) -> None:
@@ -74,7 +74,7 @@ class MonitoredPacketFilter(PacketFilter):
         super().close()
 
     def _receive_after_own_transaction(self) -> list[bytes]:
-        """A large transaction overflows the socket by itself. That must not cause another rewrite."""
+        """Ignore a buffer overflow: our own large transaction can cause one, and must not trigger another rewrite."""
         had_overflowed, datagrams = self._has_overflowed, self._receive()
         self._has_overflowed = had_overflowed
         return datagrams

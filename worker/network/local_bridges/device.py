@@ -38,7 +38,8 @@ class BridgeDevice:
         elif sysctls.has_ipv6(self.name):
             # A container must not become the host's IPv6 router.
             restored += sysctls.set_for_link("ipv6", self.name, disable_ipv6=1)
-        # Addresses first: the kernel appends their routes, but a restored route replaces another link's to the subnet.
+        # Restore addresses first: the kernel appends their routes, whereas an explicitly restored route would replace
+        # another link's route to the same subnet.
         restored += restore_link(self._rtnl, self.name, state._replace(routes=()))
         restored += restore_link(self._rtnl, self.name, state)
         restored += restore_local_routes(self._rtnl, self.name, [settings.gateway])

@@ -200,7 +200,7 @@ def _log_failure(step: Callable[[], object], **subject: str) -> None:
 
 
 class BridgesTable:
-    """The table exists from the first network until the next start, because deleting a table is slow."""
+    """The nftables table of local networks. Once created, it stays until the next start, because deletion is slow."""
 
     def __init__(
         self, packet_filter: PacketFilter, cloud_rules: Callable[[], str], *, mark: int, allow_direct_routing: bool

@@ -1,8 +1,8 @@
 """Remove what an earlier release set up for running containers on local networks, so that they can join the bridges.
 
-Those releases routed such a network in the overlay namespace, and kept its gateway on the link `pswlocal`. A
-container's veth pair is replaced by one with the same name, address and MAC address, which its connections survive.
-It keeps its link to the default bridge, with the default route and the published ports, until it starts again.
+Those releases routed such a network in the overlay namespace, and kept its gateway on the link `pswlocal`. Each
+container gets a new veth pair with the same name, address and MAC address, so its connections survive. The container
+keeps its link to the default bridge, with the default route and the published ports, until it is restarted.
 Both functions may be repeated, and do nothing on a node that has been migrated.
 """
 

@@ -73,7 +73,7 @@ def _host_chains() -> dict[str, list[str]]:
     """
     return {
         "chain loopback": [
-            # If tracked, two queries from one port race for their entry.
+            # With conntrack, two DNS queries from the same port would race to create the same entry.
             *(
                 f"ip {field} {EMBEDDED_DNS_ADDRESS} ether daddr != @gateway_macs notrack accept"
                 for field in ("daddr", "saddr")

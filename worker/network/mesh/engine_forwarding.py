@@ -1,8 +1,8 @@
 """Masquerade the connections that the mesh sends to nodes that use Docker Engine.
 
 Such a node has no tunnel, so slots.py DNATs to its own address, and the replies must come back through this node. Only
-a connection that was DNATed to one of the known addresses and ports is masqueraded, so the node is no proxy for
-anything else. It gets the mesh's bit in its connection mark, and so outlasts its port's removal from the set.
+a connection that was DNATed to one of the known addresses and ports is masqueraded, so the node is not an open proxy.
+The connection gets the mesh's bit in its connection mark, so it keeps working after its port is removed from the set.
 """
 
 from collections.abc import Collection, Container
@@ -21,9 +21,9 @@ from pyswarm.worker.network.periodic_repair import log_restored
 class EngineForwarding:
     """`address` is this node's own. Methods block briefly: call them from one thread."""
 
-    def __init__(self, packet_filter: PacketFilter, tracked: TrackedFlows, *, address: str, mark: int) -> None:
+    def __init__(self, packet_filter: PacketFilter, flows: TrackedFlows, *, address: str, mark: int) -> None:
         self._filter = packet_filter
-        self._flows = tracked
+        self._flows = flows
         self._address = address
         self._mark = mark
         self._ports: frozenset[EnginePort] | None = None

@@ -19,8 +19,8 @@ from pyswarm.worker.network.mesh.state import MeshState
 class ForwardedFlows:
     """Methods block briefly: call them from one thread."""
 
-    def __init__(self, tracked: TrackedFlows, mark: int) -> None:
-        self._flows = tracked
+    def __init__(self, flows: TrackedFlows, mark: int) -> None:
+        self._flows = flows
         self._mark = mark
 
     def flush_stale(self, state: MeshState, ports: Iterable[Port]) -> None:

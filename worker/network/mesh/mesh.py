@@ -38,7 +38,7 @@ class Mesh:
     def __init__(
         self,
         packet_filter: PacketFilter,
-        tracked: TrackedFlows,
+        flows: TrackedFlows,
         open_ports: OpenPorts,
         *,
         data_path: DataPath,
@@ -54,8 +54,8 @@ class Mesh:
         self._mark = mark
         self._subnets = subnets
         self._device = MeshDevice()
-        self._forwarded = ForwardedFlows(tracked, mark)
-        self._engines = EngineForwarding(packet_filter, tracked, address=data_path.address, mark=mark)
+        self._forwarded = ForwardedFlows(flows, mark)
+        self._engines = EngineForwarding(packet_filter, flows, address=data_path.address, mark=mark)
         self._other_firewalls = OtherFirewalls(packet_filter, MESH)
         self._views: Views | None = None
         self._applied: tuple[MeshState, DeviceConfig] | None = None

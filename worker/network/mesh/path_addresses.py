@@ -14,7 +14,7 @@ _NUMBER_BITS = 14
 _NUMBER_MASK = (1 << _NUMBER_BITS) - 1
 
 NUMBER_MAX = _NUMBER_MASK - 1
-"""The highest node number in the mesh: two nodes with the next one would give 255.255.255.255."""
+"""The highest node number in the mesh: the next one could produce the broadcast address 255.255.255.255."""
 
 _BASE = int(IPv4Address("240.0.0.0"))
 _BASE6 = int(IPv6Address("fd70:7377:6d65:7368::"))

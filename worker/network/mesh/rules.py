@@ -47,12 +47,13 @@ def chains(family: Family, local_node: LocalNode) -> str:
     """Return the chains of a family's table, which look into the map `ports`.
 
     - They load-balance before the node's own rules, which handle connections that are not sent to another node. They
-      run again afterwards, for a packet that missed both while the rules were changing.
-    - Loopback and bridge have the same addresses on each node, so connections from there are SNATed to the node's.
+      run again afterwards, to catch a packet that matched neither set of rules while those were changing.
+    - Loopback and bridge addresses are the same on all nodes, so their connections are SNATed to the node's address.
     - A client may be on the very host that its connection is forwarded to. That host would deliver the replies
       locally, so they carry a placeholder address while they are routed.
     - A packet forwarded to a node that no longer has a task for it is dropped, not refused: the entry node is about
       to learn that, and sends the client's retry to another node.
+    - `handed` marks the connections that an entry node has forwarded here. `dealt_only` drops what was not DNATed.
     """
     ip = family.nft_name
     is_same_family = (":" not in local_node.address) == (family == IPV4)

@@ -4,8 +4,8 @@
     map holders { protocol . port . slot : address }  no element for local slots, which the local rules handle
     chain of_N  { dnat to (protocol . port . random below N) of holders }
 
-A freed slot takes the last slot's holder, so the cost of a change is proportional to its tasks. Random rather than
-round-robin, because ports share the chains.
+A slot's holder is the node that runs its task. When a slot is freed, the last slot moves into its place, so the cost of
+a change is proportional to the tasks that changed. Round-robin is not used because ports share the chains.
 """
 
 from collections import Counter

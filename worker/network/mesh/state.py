@@ -1,9 +1,9 @@
 """The mesh state computed from its view: reachable peers, which ports go to which nodes, and stale flows (pure).
 
-Other nodes' tasks count as the managers report them; this node's count while their ports are open here. A port that
-this node serves itself is forwarded only to peers that are known to be reachable: a firewall that blocks the tunnel
-must not break connections that need no tunnel. A peer that is known to be unreachable is skipped for every port that
-another node serves. A node that uses Docker Engine is not a peer, but its shares follow the same rules.
+Task counts for other nodes come from the managers. A local task is counted while its ports are open. A port that this
+node serves itself is forwarded only to peers that are known to be reachable, so that a firewall that blocks the tunnel
+cannot break connections that could be served locally. A peer that is known to be unreachable is skipped for every port
+that another node serves. A node that uses Docker Engine is not a peer, but its shares follow the same rules.
 """
 
 from collections import Counter
@@ -57,7 +57,7 @@ class MeshDiff(NamedTuple):
 
 
 class MeshState:
-    """Starts empty, and applies deltas at a cost that depends only on them."""
+    """Starts empty, and is updated incrementally in time proportional to the size of each change."""
 
     def __init__(self, place: LocalNodeInfo, data_path: DataPath, *, can_ipv6: bool) -> None:
         self.place = place
@@ -104,20 +104,20 @@ class MeshState:
         )
 
     def apply(self, shares: Iterable[Delta[Share]], peers: Iterable[Delta[Peer]]) -> MeshDiff:
-        difference = _empty_diff()
+        diff = _empty_diff()
         for old, new in shares:
             share = new or old
             assert share is not None, "a delta has an old or a new value"
             self._ipv6_shares += bool(new and new.has_ipv6) - bool(old and old.has_ipv6)
             self._record_share(share, is_removed=new is None)
             self._record_engine_port(old, new)
-            self._update_slots(share.protocol, share.port, share.node_number, difference)
+            self._update_slots(share.protocol, share.port, share.node_number, diff)
         for before, after in peers:
             peer = after or before
             assert peer is not None, "a delta has an old or a new value"
             if peer.number != self.place.number:
-                self._apply_peer(peer.number, after, difference)
-        return difference
+                self._apply_peer(peer.number, after, diff)
+        return diff
 
     def set_local_tasks(self, port: Port, tasks: int) -> None:
         """Record how many tasks have a port open on this node."""
@@ -205,7 +205,7 @@ class MeshState:
         elif new is not None:
             self.slots.engine_addresses.pop(new.node_number, None)
 
-    def _apply_peer(self, number: int, received: Peer | None, difference: MeshDiff) -> None:
+    def _apply_peer(self, number: int, received: Peer | None, diff: MeshDiff) -> None:
         old, new = self.peers.pop(number, None), None
         self._other_family_peers.pop(number, None)
         if received is not None and number <= NUMBER_MAX:
@@ -217,14 +217,14 @@ class MeshState:
         if old is not None:
             self._mtus[old.mtu] -= 1
             if new is None or (new.is_down and not old.is_down):
-                difference.lost.add(number)
+                diff.lost.add(number)
         if old != new:
-            difference.peers.append(Delta(old, new))
+            diff.peers.append(Delta(old, new))
         if (old is None) != (new is None):
             for protocol, port in self._shares.get(number, ()):
-                self._update_slots(protocol, port, number, difference)
+                self._update_slots(protocol, port, number, diff)
 
-    def _update_slots(self, protocol: str, number: int, node: int, difference: MeshDiff) -> None:
+    def _update_slots(self, protocol: str, number: int, node: int, diff: MeshDiff) -> None:
         """Update another node's slots for a port."""
         if not self.place.is_entry or node == self.place.number or protocol not in PROTOCOLS:
             return
@@ -232,10 +232,10 @@ class MeshState:
             port = Port(family, protocol, number)
             had_reachable = port in self._reachable_holders
             self._count_reachable(port, node)
-            self._put_slots(port, node, difference)
+            self._put_slots(port, node, diff)
             if had_reachable != (port in self._reachable_holders):
                 for other in sorted(self._unreachable & self._holders.get((protocol, number), set())):
-                    self._put_slots(port, other, difference)
+                    self._put_slots(port, other, diff)
 
     def _count_reachable(self, port: Port, node: int) -> None:
         holders = self._reachable_holders.setdefault(port, set())
@@ -246,18 +246,18 @@ class MeshState:
         if not holders:
             del self._reachable_holders[port]
 
-    def _put_slots(self, port: Port, node: int, difference: MeshDiff) -> None:
+    def _put_slots(self, port: Port, node: int, diff: MeshDiff) -> None:
         tasks = self._tasks_of(port, node)
         if self._is_skipped(port, node):
             if not tasks:
-                difference.withdrawn.add(port)  # it may have received connections before it was skipped
+                diff.withdrawn.add(port)  # it may have received connections before it was skipped
             tasks = 0
         if tasks == self.slots.tasks(port, node):
             return
         if not tasks:
-            difference.withdrawn.add(port)
+            diff.withdrawn.add(port)
         elif not self.slots.has_others(port):
-            difference.newly_remote.add(port)
+            diff.newly_remote.add(port)
         self.slots.put(port, node, tasks)
 
     def _tasks_of(self, port: Port, node: int) -> int:

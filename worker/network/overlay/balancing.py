@@ -27,7 +27,7 @@ from pyswarm.worker.network.views import Delta, View, ViewChange, Views
 
 _SLOT_BITS = 16
 _DRAWS = 10
-"""Each draw hits more than half the time. At most one connection in 1,024 falls back to the slots' lower half."""
+"""Each draw finds a backend more than half the time. At most 1 in 1,024 connections falls back to the lower half."""
 
 
 def balancing_chains(family: str) -> dict[str, list[str]]:
@@ -69,7 +69,7 @@ class _Slots:
 
 
 class Balancing:
-    """Initialized from `views`. Backends keep the slots that they have in the `present` elements."""
+    """Initialized from `views`. Backends keep the slots that they have in the `existing` elements."""
 
     def __init__(self, views: Views, existing: Elements) -> None:
         self._number = views.place.number

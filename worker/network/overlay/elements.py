@@ -13,9 +13,10 @@ BACKENDS: Final = "backends"
 HAIRPIN: Final = "selves"
 """Maps a local endpoint's address, as both source and destination, to its source address for hairpin traffic."""
 SAME_SUBNET, PLAIN, ENCRYPTED = "same", "plain", "encrypted"
-"""Pairs of a subnet with itself: for all networks, and for those whose packets each tunnel may carry.
+"""Sets of (source, destination) pairs in which both are the same subnet.
 
-`SAME_SUBNET` admits new connections. For the proxy's network it pairs only each proxy task's address with the subnet.
+`SAME_SUBNET` covers all networks and decides which new connections are allowed. For the proxy's network, it pairs only
+each proxy task's address with the subnet. `PLAIN` and `ENCRYPTED` cover the networks that each tunnel may carry.
 """
 LOCAL_ENDPOINTS: Final = "here"
 """The addresses of local endpoints on `PLAIN` networks. A hash lookup is much cheaper per packet than ranges."""

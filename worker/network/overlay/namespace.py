@@ -120,7 +120,7 @@ class OverlayNamespace:
         return [Route(ip, 0, sink.ifindex) for ip in (("0.0.0.0", "::") if self.has_ipv6 else ("0.0.0.0",))]
 
     def restore_sysctls(self) -> list[str]:
-        """Set the namespace-wide sysctls, and return those that differed. The kernel announces few changes."""
+        """Set the namespace-wide sysctls, and return those that differed. Most have no change notifications."""
         values = _IPV4_SYSCTLS | CONNTRACK_SYSCTLS | (_IPV6_SYSCTLS if self.has_ipv6 else {})
         return self.namespace.run(lambda: set_sysctls(values)) + _raise_conntrack_limit()
 

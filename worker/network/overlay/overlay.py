@@ -44,13 +44,13 @@ FLUSH_INTERVAL_SECONDS = 0.2
 
 
 class Overlay:
-    """Create it in the host's network namespace. `encrypting` defaults to WireGuard."""
+    """Create it in the host's network namespace. `encryption` defaults to WireGuard."""
 
-    def __init__(self, paths: NodePaths, data_path: DataPath, encrypting: EncryptionDevice | None = None) -> None:
+    def __init__(self, paths: NodePaths, data_path: DataPath, encryption: EncryptionDevice | None = None) -> None:
         self.failures = RepairFailures()
         self._path = paths.overlay_namespace
         self._data_path = data_path
-        self._encryption = encrypting or WireGuard(paths)
+        self._encryption = encryption or WireGuard(paths)
         self._host_namespace = namespaces.NamespaceHandle()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="overlay", initializer=self._host_namespace.enter)
         self._flush_thread = ThreadPoolExecutor(1, thread_name_prefix="overlay-flush")
@@ -229,10 +229,11 @@ def _is_assignable(address: str, *, subnet: str, gateway: str) -> bool:
 
 
 def removed_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]:
-    """Return the addresses of services' endpoints that are gone, and of those among them that were lost.
+    """Return the addresses of removed service endpoints, and the subset of those that were lost.
 
-    A lost endpoint was serving until its removal, and has not closed its TCP connections. An unreachable one counts as
-    gone, so that UDP flows move on, but not as lost: its TCP connections may outlast the outage.
+    An endpoint is lost if it was still serving when it was removed, so it has not closed its TCP connections. An
+    unreachable endpoint counts as removed, so that UDP flows move to another backend, but not as lost, because its TCP
+    connections may survive the outage.
     """
     removed: set[str] = set()
     lost: set[str] = set()
@@ -250,7 +251,7 @@ def removed_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]
 
 
 def delete_flows(conntrack: Conntrack, is_removed: Callable[[str], bool], *, is_tcp: bool) -> None:
-    """Delete the TCP entries, or those of all other protocols, whose backend address `is_removed`.
+    """Delete the TCP entries, or those of all other protocols, for whose backend `is_removed` returns True.
 
     Their next packet is then load-balanced again; over TCP another backend answers it with a reset. The kernel has to
     walk its whole table to find them, so all removed endpoints are handled in one batch, concurrently with updates.

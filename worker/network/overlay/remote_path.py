@@ -1,7 +1,7 @@
 """The path to other nodes' endpoints: a tunnel, which exists only while it has peers, and a route for each address.
 
-The tunnel of encrypted networks runs inside the encrypting device, between the nodes' tunnel addresses, and has no
-other exit.
+The tunnel of encrypted networks runs inside the encryption device (WireGuard), between the nodes' tunnel addresses, so
+its packets cannot leave the node unencrypted.
 """
 
 from collections.abc import Collection, Iterable
@@ -64,7 +64,7 @@ class RemotePath:
             self.remove()
 
     def restore_unannounced(self) -> None:
-        """Restore the settings whose changes the kernel does not announce."""
+        """Restore the settings for which the kernel sends no change notifications."""
         if self._tunnel.index:
             self._netns.accept_any_source(self._tunnel.name)
 
@@ -120,10 +120,10 @@ class EncryptedRemotePath(RemotePath):
     _is_encrypted = True
 
     def __init__(
-        self, netns: OverlayNamespace, data_path: DataPath, tunnel: Tunnel, encrypting: EncryptionDevice
+        self, netns: OverlayNamespace, data_path: DataPath, tunnel: Tunnel, encryption: EncryptionDevice
     ) -> None:
         super().__init__(netns, data_path, tunnel)
-        self._encryption = encrypting
+        self._encryption = encryption
         self._place = LocalNodeInfo()
 
     def remove(self) -> None:
@@ -131,7 +131,7 @@ class EncryptedRemotePath(RemotePath):
         self._encryption.remove(self._netns.path)
 
     def restore_unannounced(self) -> None:
-        """WireGuard announces no change of its key, port or peers."""
+        """WireGuard sends no notification when its key, port or peers change."""
         super().restore_unannounced()
         if self._tunnel.index:
             self._set_up_encryption(self._place)
@@ -154,14 +154,14 @@ class EncryptedRemotePath(RemotePath):
 
 
 def remote_paths(
-    netns: OverlayNamespace, data_path: DataPath, host: RtnetlinkSocket, encrypting: EncryptionDevice
+    netns: OverlayNamespace, data_path: DataPath, host: RtnetlinkSocket, encryption: EncryptionDevice
 ) -> tuple[RemotePath, RemotePath]:
     """Return both paths; `host` is a netlink socket in the namespace that has the data address."""
     plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, netns.rtnl, created_in=(host, netns.path))
     encrypted = Tunnel(layout.ENCRYPTED_TUNNEL, ENCRYPTED_VNI, netns.rtnl)
-    return RemotePath(netns, data_path, plain), EncryptedRemotePath(netns, data_path, encrypted, encrypting)
+    return RemotePath(netns, data_path, plain), EncryptedRemotePath(netns, data_path, encrypted, encryption)
 
 
 def _inner_peer(peer: Peer) -> Peer:
-    """Return a peer with its address inside the encrypting device."""
+    """Return a peer with its address inside the encryption device."""
     return replace(peer, address=tunnel_address(peer.number))

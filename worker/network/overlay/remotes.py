@@ -27,7 +27,7 @@ class RouteDiff(NamedTuple):
 
     peers: list[Delta[Peer]]
     previous: dict[str, Hop]
-    wanted: dict[str, Hop]
+    desired: dict[str, Hop]
 
 
 class Remotes:
@@ -67,29 +67,29 @@ class Remotes:
                     if endpoint is not None:
                         by_node.setdefault(endpoint.node_number, {})[endpoint.address] = network
         changed = {peer.number for delta in changes.peers for peer in delta if peer is not None}
-        difference = RouteDiff([], {}, {})
+        diff = RouteDiff([], {}, {})
         for number in sorted({*removed, *added, *changed}):
-            self._follow_node(number, views, Delta(removed.get(number), added.get(number)), difference)
-        return difference
+            self._follow_node(number, views, Delta(removed.get(number), added.get(number)), diff)
+        return diff
 
     def _follow_node(
-        self, number: int, views: Views, delta: Delta[dict[str, NetworkSettings]], difference: RouteDiff
+        self, number: int, views: Views, delta: Delta[dict[str, NetworkSettings]], diff: RouteDiff
     ) -> None:
         removed, added = delta.old or {}, delta.new or {}
         existing = self._endpoints_by_node.setdefault(number, {})
         old, new = self.peers.pop(number, None), self._reachable_peer(number, views)
-        difference.previous.update(self._hops(old, (removed if old == new else existing).items()))
+        diff.previous.update(self._hops(old, (removed if old == new else existing).items()))
         for address in removed:
             del existing[address]
         existing |= added
-        difference.wanted.update(self._hops(new, (added if old == new else existing).items()))
+        diff.desired.update(self._hops(new, (added if old == new else existing).items()))
         if not existing:
             del self._endpoints_by_node[number]
             new = None
         if new is not None:
             self.peers[number] = new
         if old != new:
-            difference.peers.append(Delta(old, new))
+            diff.peers.append(Delta(old, new))
 
     def _carries(self, network: NetworkSettings) -> bool:
         return not network.is_local and network.is_encrypted == self._is_encrypted

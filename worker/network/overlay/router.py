@@ -28,7 +28,10 @@ from pyswarm.worker.network.views import Changes, Views
 log = get_logger(__name__)
 
 COMPARE_SECONDS = 10.0
-"""The kernel does not report who changed a link. Foreign changes made during ours are found after this delay."""
+"""The delay before a full comparison, which finds changes that other programs made at the same time as ours.
+
+The kernel does not report who changed a link, so such changes cannot be told apart from our own.
+"""
 
 _COMPARE_SHARE = 0.01
 """With very many routes the comparison runs less often, so that it takes at most this share of the time."""
@@ -37,14 +40,14 @@ _COMPARE_SHARE = 0.01
 class Router:
     """Opens the namespace at `path`, which is created if it is missing."""
 
-    def __init__(self, path: Path, data_path: DataPath, encrypting: EncryptionDevice) -> None:
+    def __init__(self, path: Path, data_path: DataPath, encryption: EncryptionDevice) -> None:
         with ExitStack() as stack:
             host = stack.enter_context(RtnetlinkSocket())
             self.netns = stack.enter_context(closing(OverlayNamespace(path)))
             self._tables = stack.enter_context(closing(Tables(self.netns)))
             self._watch = stack.enter_context(closing(self.netns.namespace.run(Watch)))
             self._veths = stack.enter_context(closing(OverlayVeths(self.netns, data_path)))
-            self._remote_paths = remote_paths(self.netns, data_path, host, encrypting)
+            self._remote_paths = remote_paths(self.netns, data_path, host, encryption)
             self._resources = stack.pop_all()
         self._is_in_sync = False
         self._has_isolation = False
@@ -76,7 +79,7 @@ class Router:
         self._is_in_sync = False
         try:
             with self._own_changes():
-                # Routes name the gateway, and a backend must have its route before it gets connections.
+                # Routes refer to the gateway address, and a backend needs its route before it gets connections.
                 self.netns.follow(removed, added.values())
                 for remote_path in self._remote_paths:
                     remote_path.follow(views, changes)
@@ -106,7 +109,7 @@ class Router:
         log_restored(self.netns.changes, namespace="overlay")
 
     def repair_details(self, views: Views) -> None:
-        """Restore the containers' ends of links, and the tunnels' settings whose changes are not announced."""
+        """Restore the containers' ends of links, and the tunnels' settings that have no change notifications."""
         self._veths.restore_container_ends(lambda id: view.settings if (view := views.networks.get(id)) else None)
         if self._is_in_sync and namespaces.is_pinned(self.netns.path):
             self.netns.changes.clear()

@@ -1,7 +1,8 @@
 """The nftables chains of the overlay namespace (pure). They are static: only elements of sets and maps change.
 
 They isolate networks, admit tunnel and DNS traffic, and send new connections to virtual IPs into the load-balancing
-chains of balancing.py.
+chains of balancing.py. The chains and their hooks are: `arriving` (prerouting), `dealing` (DNAT), `passing` (forward),
+`returning` (SNAT), `entering` (input) and `leaving` (output). `nowhere` rejects packets for unassigned addresses.
 """
 
 from typing import NamedTuple
@@ -27,7 +28,7 @@ from pyswarm.worker.network.overlay.layout import (
 )
 
 BALANCED_TCP, BALANCED_OTHER = 1, 2
-"""Conntrack mark bits of flows through a virtual IP, by which the kernel filters its table for them."""
+"""Conntrack mark bits for flows through a virtual IP. They let the kernel filter a dump for those flows."""
 
 
 class _Family(NamedTuple):
@@ -72,7 +73,7 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
     chains = {
         "arriving": [
             "type filter hook prerouting priority -300; policy accept;",
-            # Each rule costs time per packet: packets from containers pass one rule, and packets to them two.
+            # Every rule adds latency, so packets from containers pass only one rule, and packets to containers two.
             f"{veths} {valid_source} accept",
             # Their source is checked in the forward chain, unless they belong to an accepted connection.
             f'iifname "{PLAIN_TUNNEL}" {ip} daddr @{LOCAL_ENDPOINTS} accept',
@@ -83,7 +84,7 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
         "dealing": ["type nat hook prerouting priority -100; policy accept;", f"{ip} daddr vmap @{VIPS}"],
         "passing": [
             "type filter hook forward priority 0; policy drop;",
-            # Before established connections are accepted: their peer may be gone.
+            # This precedes the rule that accepts established connections, because their peer may be gone.
             f'oifname "{SINK_LINK}" goto nowhere',
             # Do not accept related packets: an ICMP error about a connection must also come from the same network.
             "ct state established accept",
@@ -105,7 +106,7 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
     if ip == "ip":
         dns_query = f"{veths} ip daddr {EMBEDDED_DNS_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53"
         encrypted = f'iifname "{ENCRYPTING_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
-        # If tracked, two queries from one port race for their entry, and one of them is lost.
+        # With conntrack, two DNS queries from the same port would race to create an entry, and one would be lost.
         chains["arriving"] += [f"{dns_query} notrack", f"{encrypted} notrack"]
         chains["entering"] += [
             f"{match} accept" for match in (dns_query, encrypted, f"ip daddr {EMBEDDED_DNS_ADDRESS} {family.echo}")

@@ -1,7 +1,7 @@
 """The overlay's tables in the kernel: set up, read back and compared, and changed element by element.
 
 The format of nft's listings differs between versions, so the listing cannot be compared with the text in rules.py.
-A digest of both is kept instead, as the alias of the namespace's loopback: it lives exactly as long as the tables do.
+Instead, a digest of both is stored in the alias of the loopback interface, which has the same lifetime as the tables.
 """
 
 from hashlib import sha256

@@ -55,7 +55,7 @@ def outer_neighbours(address: str, network: NetworkSettings, index: int, hardwar
 
 
 def outer_routes(address: str, network: NetworkSettings, index: int) -> list[Route]:
-    """Rejections come from the gateway: a container that filters by source accepts no other address on this link."""
+    """Use the gateway as the source of ICMP errors: a container with rp_filter accepts no other on this link."""
     return [
         Route(ip, host_length(ip), index, source="" if ":" in ip else network.gateway, metric=_LOCAL_METRIC)
         for ip in with_ipv6(address, network)

@@ -39,11 +39,11 @@ class OverlayVeth(NamedTuple):
     address: str
     link: str
     namespace: str
-    named_hardware_address: str = ""
+    custom_hardware_address: str = ""
 
     @property
     def hardware_address(self) -> str:
-        return self.named_hardware_address or hardware_address_of(self.address)
+        return self.custom_hardware_address or hardware_address_of(self.address)
 
 
 class OverlayVeths:
@@ -232,7 +232,7 @@ class OverlayVeths:
 
 def _alias_of(veth: OverlayVeth) -> str:
     for candidate in (veth, veth._replace(namespace="")):
-        alias = json.dumps(candidate if candidate.named_hardware_address else candidate[:-1], separators=(",", ":"))
+        alias = json.dumps(candidate if candidate.custom_hardware_address else candidate[:-1], separators=(",", ":"))
         if len(alias) <= ALIAS_BYTES:
             return alias
     raise InvalidArgument(f"the ids of container {veth.container_id} and network {veth.network_id} are too long")

@@ -27,7 +27,7 @@ def new_address(
 ) -> Request:
     """Add an address to a link. It is usable at once, because duplicate address detection is skipped.
 
-    `has_route`: the kernel adds a route to its subnet. `is_of_link`: it has link scope.
+    With `has_route`, the kernel adds a route to the subnet. With `is_of_link`, the address has link scope.
     """
     family = wire.family_of(address)
     flags = (0 if has_route else _NO_PREFIX_ROUTE) | (_NO_DUPLICATE_DETECTION if family == socket.AF_INET6 else 0)

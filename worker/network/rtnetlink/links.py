@@ -41,7 +41,7 @@ class Vxlan(NamedTuple):
 
 
 class Link(NamedTuple):
-    """A link's state. `is_up`: it was set up; `has_carrier`: so was its other end, and the kernel has noticed.
+    """A link's state. `is_up` is the administrative state, and `has_carrier` the operational state.
 
     `master` is the index of its bridge, or 0. `peer_namespace_id` identifies the namespace of a veth's other end.
     """
@@ -78,9 +78,9 @@ def new_bridge(name: str, address: str) -> Request:
 def new_veth(
     name: str, address: str, *, index: int, peer: str, peer_namespace: int, peer_address: str = "", mtu: int = 0
 ) -> Request:
-    """Create a veth `name` that is up, with this hardware address and index ("" and 0: any).
+    """Create a veth `name` that is up, with this hardware address and index. The kernel picks them if "" or 0.
 
-    Its other end is `peer` in the namespace open at that descriptor, and is down.
+    Its other end is `peer` in the namespace with the file descriptor `peer_namespace`, and is down.
     """
     mtu_attribute = wire.number(_MTU, mtu) if mtu else b""
     peer_end = _link(peer) + wire.number(_NAMESPACE, peer_namespace) + mtu_attribute
@@ -106,7 +106,7 @@ def new_vxlan(name: str, address: str, vxlan: Vxlan, *, namespace: int | None = 
 
 
 def new_link(name: str, kind: str, *, namespace: int | None = None) -> Request:
-    """Create a device that is down and needs only a name, here or in the namespace open at a descriptor."""
+    """Create a device that has no settings, and leave it down. `namespace` is the file descriptor of its namespace."""
     return _NEWLINK, NEW, _link(name) + _in_namespace(namespace) + nested(_INFO, text(_INFO_KIND, kind))
 
 

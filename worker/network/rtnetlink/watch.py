@@ -17,7 +17,7 @@ _GROUPS = (*_PEER_GROUPS, 8, 19, 24, 25)
 _SOL_NETLINK, _LISTEN_ALL_NSID = 270, 8
 _NEW_NEIGHBOUR, _NEIGHBOUR_STATE, _PERMANENT = 28, slice(24, 26), 0x80
 _MESSAGES_MAX = 10_000
-"""The limit per call: a container that keeps changing its namespace must not keep the reader busy."""
+"""The most messages read per call, so that a container that keeps changing its namespace cannot stall the reader."""
 
 _RTM_DELNETCONF = 81
 """Accompanies the deletion of a link, without naming the link."""

@@ -41,7 +41,7 @@ class ContainerAccess(NamedTuple):
 
 
 class ProxiedPort(NamedTuple):
-    """A port at an IPv6 address that port_proxy.py relays. If `is_requested`, failing to open it fails the start."""
+    """A port at an IPv6 address that port_proxy.py relays. If `is_requested`, a bind error fails the start."""
 
     protocol: str
     host_address: str

@@ -39,20 +39,20 @@ log = get_logger(__name__)
 
 
 class StandaloneSandboxes:
-    """`present` are the joined containers by id, initially those that the last worker left."""
+    """Manages the sandboxes. `present` maps container ids to sandboxes, starting with the previous worker's."""
 
     def __init__(
-        self, paths: NodePaths, machine: NodeNetwork, overlay: Overlay, names: DnsController, view_sync: ViewSync
+        self, paths: NodePaths, host: NodeNetwork, overlay: Overlay, dns: DnsController, view_sync: ViewSync
     ) -> None:
         self._files = SandboxFiles(paths)
-        self._host = machine
+        self._host = host
         self._overlay = overlay
-        self._dns = names
+        self._dns = dns
         self._view_sync = view_sync
         self.proxy = PortProxy()
         self.present: dict[str, Sandbox] = {}
         for id, sandbox in self._files.read().items():
-            if _has_namespace(sandbox) and not namespaces.is_pinned(machine.namespace_of(id)):
+            if _has_namespace(sandbox) and not namespaces.is_pinned(host.namespace_of(id)):
                 self._files.remove(id)  # the machine has rebooted since
             else:
                 self.present[id] = sandbox
@@ -220,7 +220,7 @@ def _finish_links(sandbox: Sandbox, namespace: Path, *, is_relinked: bool) -> st
 
 
 class SandboxFiles:
-    """One file per `Sandbox`, from which the next worker resumes. Never synced: containers last only until a boot."""
+    """One file per `Sandbox`, read after a worker restart. Never synced, because a reboot ends all containers."""
 
     def __init__(self, paths: NodePaths) -> None:
         self._directory = paths.own_networks

@@ -20,12 +20,12 @@ _NO_ACCESS = ContainerAccess()
 
 
 class HostAccess:
-    """The tables exist from the first container that needs them until the next start."""
+    """The tables are created when a container first needs them, and stay until the next start."""
 
-    def __init__(self, packet_filter: PacketFilter, tracked: TrackedFlows, firewall: Firewall) -> None:
+    def __init__(self, packet_filter: PacketFilter, flows: TrackedFlows, firewall: Firewall) -> None:
         self._firewall = firewall
         self._filter = packet_filter
-        self._flows = tracked
+        self._flows = flows
         self._by_container: dict[str, ContainerAccess] = {}
         self._tables: set[scripts.Table] = set()
         self._needs_rewrite = False

@@ -100,7 +100,7 @@ class PortProxy:
         while True:
             try:
                 await serve(port, listener)
-            except Exception:  # one port must not end the worker, whose successor would open it again
+            except Exception:  # a bug must not crash the worker, which would reopen the port and crash again
                 log.exception("relaying a port from IPv6 failed unexpectedly: please report this", port=port.host_port)
                 await asyncio.sleep(RETRY_SECONDS)
 

@@ -69,11 +69,13 @@ class SandboxAttachment(Struct, frozen=True, omit_defaults=True):
 
 
 class Sandbox(Struct, frozen=True, omit_defaults=True):
-    """`alone_on` is host or "container:ID" for a sandbox without its own namespace, and none for one without links.
+    """The network state of a running standalone container. It is stored in a file, so the field names are fixed.
 
-    A sandbox that was disconnected from its last network has no link either. Its `ports` stay reserved, but are closed.
-    `joining`, `address`, `gateway` and `link_options` describe its link to the default bridge, which a container on
-    local networks does not need. `has_names`: its resolv.conf names our DNS server.
+    `alone_on` is the network mode: "host" or "container:ID" if the container has no namespace of its own, "none" if it
+    has no links, and "" otherwise. A container that was disconnected from its last network has no links either, and its
+    `ports` stay reserved but closed. `joining`, `address`, `gateway` and `link_options` describe the link to the
+    default bridge, which a container on local networks does not need. `seats` holds the network attachments.
+    `has_names` is true if the container's resolv.conf points to the embedded DNS server.
     """
 
     id: str
@@ -192,7 +194,7 @@ def leave_update(attachments: Iterable[SandboxAttachment], views: Views) -> Netw
 
 def shadowing(sandboxes: Iterable[Sandbox], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
     """Report services' published ports that are shadowed by a standalone container on this node, which has priority."""
-    owners = {(port.host_port, port.protocol): box.name for box in sandboxes for port in box.open_ports}
+    owners = {(port.host_port, port.protocol): sandbox.name for sandbox in sandboxes for port in sandbox.open_ports}
     shadowed = sorted(owners.keys() & {(share.port, share.protocol) for share in shares}) if owners else []
     if not shadowed:
         return ()

@@ -50,7 +50,7 @@ def address_on(
 ) -> str:
     """Return the requested IPv4 address, or else the lowest that is neither `used` nor `reserved`.
 
-    A reserved address may be requested again: Compose creates a container's successor before it removes the container.
+    A reserved address may be requested again, because Compose creates a replacement before removing the original.
     Raises InvalidArgument, AlreadyExists, ResourceExhausted.
     """
     return _allocate(network, network.subnets[0], requested_address(network, endpoint), (), used, reserved)
@@ -59,7 +59,7 @@ def address_on(
 def address6_on(
     network: Network, endpoint: StandaloneEndpoint, address: str, used: Container[str], reserved: Container[str] = ()
 ) -> str:
-    """Like `address_on`. Prefers the address that follows from the IPv4 `address`, and returns "" for that one."""
+    """Like `address_on`, for IPv6. Prefers the address derived from the IPv4 `address`, and returns "" if chosen."""
     if len(network.subnets) < 2:
         return ""
     subnet4, subnet6 = network.subnets

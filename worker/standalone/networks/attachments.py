@@ -1,7 +1,7 @@
 """Plan a standalone container's network attachments, its link to the host, and its names in /etc/hosts (pure).
 
-Links are numbered in the order of its endpoints, unless an endpoint names its own. Whether it also gets a link to the
-default bridge is decided in worker/network/standalone/sandbox.py. Without a network it has no link.
+Links are numbered in the order of the endpoints, unless an endpoint sets an interface name. Whether it also gets a
+link to the default bridge is decided in worker/network/standalone/sandbox.py. Without a network it has no link.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -33,7 +33,7 @@ from pyswarm.worker.standalone.networks.validation import (
 
 
 class RequestedEndpoint(NamedTuple):
-    """An endpoint with its network. `address` comes from the managers, or else is allocated last.
+    """An endpoint with its network. `address` comes from the managers, or is allocated later on this node.
 
     `address6` is set only if the IPv6 address does not follow from `address`.
     """
@@ -99,7 +99,7 @@ def attachment_of(spec: StandaloneSpec, requested: RequestedEndpoint, link: str)
 
 
 def at_start(id: str, spec: StandaloneSpec, requested: Sequence[RequestedEndpoint]) -> Sandbox:
-    """Return a container that starts on these networks, without its ports."""
+    """Return the sandbox of a container that starts on these networks. Its ports are allocated later."""
     links = [interface_name_of(request.endpoint) for request in requested]
     for number, link in enumerate(links):
         links[number] = link or free_link(links)
@@ -125,7 +125,7 @@ def at_start(id: str, spec: StandaloneSpec, requested: Sequence[RequestedEndpoin
 
 
 def connected(sandbox: Sandbox, spec: StandaloneSpec, requested: RequestedEndpoint) -> Sandbox:
-    """Return a running container with one more endpoint. Raises AlreadyExists if it names an interface that exists."""
+    """Return the sandbox with one more endpoint. Raises AlreadyExists if the requested interface name is taken."""
     used = [sandbox.joining.link, *(attachment.link for attachment in sandbox.attachments)]
     if (link := interface_name_of(requested.endpoint) or free_link(used)) in used:
         raise AlreadyExists(f"container {spec.name} already has an interface {link}", remedy="Choose another name.")
@@ -137,15 +137,17 @@ def connected(sandbox: Sandbox, spec: StandaloneSpec, requested: RequestedEndpoi
 
 def find_running(text: str, sandboxes: Iterable[Sandbox]) -> Sandbox | None:
     """Return the container with this name or id, or the only one with this id prefix."""
-    matches = [box for box in sandboxes if box.name == text.removeprefix("/") or box.id.startswith(text)]
-    exact = [box for box in matches if text.removeprefix("/") in (box.name, box.id)]
+    matches = [
+        sandbox for sandbox in sandboxes if sandbox.name == text.removeprefix("/") or sandbox.id.startswith(text)
+    ]
+    exact = [sandbox for sandbox in matches if text.removeprefix("/") in (sandbox.name, sandbox.id)]
     return exact[0] if exact else matches[0] if len(matches) == 1 else None
 
 
 def linked_by(endpoint: StandaloneEndpoint, sandboxes: Iterable[Sandbox]) -> Iterator[Linked]:
     """Yield the targets of the `--link`s of an endpoint on `bridge`. Raises NotFound, FailedPrecondition."""
     links = links_of(endpoint)
-    by_key = {key: box for box in (sandboxes if links else ()) for key in (box.name, box.id)}
+    by_key = {key: sandbox for sandbox in (sandboxes if links else ()) for key in (sandbox.name, sandbox.id)}
     for alias, name in links:
         if (other := by_key.get(name) or find_running(name, sandboxes)) is None:
             raise NotFound(f"Cannot link to a non running container: /{name}", remedy="Start that container first.")

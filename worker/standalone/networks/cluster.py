@@ -1,7 +1,7 @@
 """Request and release endpoints for standalone containers on the cluster's attachable networks.
 
-An endpoint that no container of this node uses is released whenever the views show it. That covers a boot, and a
-container that exited while no manager was reachable.
+An endpoint that no container of this node uses is released as soon as it appears in the views. That covers reboots and
+containers that exited while no manager was reachable.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ class ClusterNetworks:
         self._lock = asyncio.Lock()
         """Keeps an endpoint from being released while it is requested again."""
         self._released: set[tuple[str, str]] = set()
-        """Container and network of released endpoints that the views may still show."""
+        """The (container, network) pairs of released endpoints that may still be in the views."""
 
     async def known(self) -> list[Network]:
         """Return the networks visible to this node; none while no manager responds."""

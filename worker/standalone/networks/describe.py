@@ -32,11 +32,11 @@ def on_network(
 
 
 def on_bridge(id: str, network: "Networks") -> AttachedNetwork:
-    if (endpoint := network.machine.bridge_address_of(id)) is None:
+    if (endpoint := network.host.bridge_address_of(id)) is None:
         return AttachedNetwork(built_in_id(BRIDGE), BRIDGE)
     address, length, joining = endpoint
     hardware_address = joining.hardware_address or hardware_address_of(address)
-    gateway = network.machine.gateway
+    gateway = network.host.gateway
     return AttachedNetwork(
         built_in_id(BRIDGE), BRIDGE, f"{address}/{length}", gateway, hardware_address=hardware_address
     )
@@ -44,7 +44,7 @@ def on_bridge(id: str, network: "Networks") -> AttachedNetwork:
 
 def tasks_of(network: "Networks") -> list[StandaloneContainer]:
     """Return the links and ports of the tasks that have joined."""
-    tasks, views, published = [], network.views.networks, network.machine.published()
+    tasks, views, published = [], network.views.networks, network.host.published()
     for id, request in network.requests.items():
         links = tuple(
             on_network(network_id, views[network_id].settings, address)

@@ -122,7 +122,7 @@ class StandaloneNetworks:
                 is_shared = endpoint.network.startswith(OF_CONTAINER)
                 names.append(endpoint.network if is_shared else (await self._resolve(endpoint)).network.spec.name)
             except NotFound as error:
-                # `docker run` takes any NotFound from a create to mean the image, and pulls it.
+                # `docker run` interprets any NotFound from a create as a missing image, and pulls it.
                 raise InvalidArgument(error.message, remedy=error.remedy) from error
             validation.check_on_built_in(endpoint, names[-1])
         validation.check_together(names)
@@ -135,7 +135,7 @@ class StandaloneNetworks:
         """Give a starting container its namespace, links, names and ports. A failure rolls them back."""
         await self.leave(id)
         if spec.endpoints and validation.is_alone(spec.endpoints[0].network):
-            return await self._join_alone(id, spec)
+            return await self._join_exclusive(id, spec)
         with self._joining(id):
             requested = [await self._attach_if_cluster(id, spec, await self._resolve(ep)) for ep in spec.endpoints]
             async with self.provider.locked() as network:
@@ -182,7 +182,7 @@ class StandaloneNetworks:
         return replace(spec, endpoints=(*spec.endpoints, replace(requested.endpoint, network=name)))
 
     async def disconnect(self, id: str, spec: StandaloneSpec, text: str) -> StandaloneSpec:
-        """Return the spec without a network, which may be gone already. A container that runs loses its link."""
+        """Return the spec without this network, which may no longer exist. A running container is disconnected now."""
         links = self.links_of(id, spec)
         if (number := await self._index_of(text, links)) is None:
             raise FailedPrecondition(
@@ -272,7 +272,7 @@ class StandaloneNetworks:
         if (network := self.catalogue.find(text)) is None:
             if (number := link_index(links, text, text)) is not None:
                 return number
-            # A stopped container knows a network of the cluster by name only.
+            # A stopped container's spec refers to a cluster network only by name.
             if self.cluster is None or (network := await self.cluster.find(text)) is None:
                 raise network_not_found(text)
         return link_index(links, network.id, network.spec.name)
@@ -290,7 +290,7 @@ class StandaloneNetworks:
         )
         return requested._replace(address=address)
 
-    async def _join_alone(self, id: str, spec: StandaloneSpec) -> JoinResult:
+    async def _join_exclusive(self, id: str, spec: StandaloneSpec) -> JoinResult:
         text = spec.endpoints[0].network
         async with self.provider.locked() as network:
             if text.startswith(OF_CONTAINER):

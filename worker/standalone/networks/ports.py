@@ -56,9 +56,10 @@ def exposed_in(text: str) -> Iterator[tuple[str, int]]:
 
 
 class PortChooser:
-    """For one container. `taken` are (protocol, address, port) of containers, tasks and the mesh.
+    """Chooses the host ports of one container. `taken` lists the (protocol, address, port) triples that are in use.
 
-    Free ports are allocated round-robin from `next_free`, so that a client of one container does not reach the next.
+    Free ports are allocated round-robin from `next_free`, so that the clients of a stopped container do not reach the
+    next container that starts.
     """
 
     def __init__(self, taken: Iterable[tuple[str, str, int]], probe: Probe, *, next_free: int) -> None:

@@ -46,8 +46,8 @@ def joined_as(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linked, ..
         return JoinResult(HOST, gateway=_LOOPBACK)
     address = sandbox.attachments[0].address if sandbox.attachments and sandbox.has_names else sandbox.address
     # A container that starts on no network needs the gateway in its resolv.conf and hosts once it is connected.
-    gateway = sandbox.gateway or ("" if sandbox.alone_on else network.machine.gateway)
-    return JoinResult(str(network.machine.namespace_of(sandbox.id)), address, gateway, sandbox.has_names, linked)
+    gateway = sandbox.gateway or ("" if sandbox.alone_on else network.host.gateway)
+    return JoinResult(str(network.host.namespace_of(sandbox.id)), address, gateway, sandbox.has_names, linked)
 
 
 async def socket_into(sandbox: Sandbox, network: "Networks") -> tuple[str, socket.socket]:
@@ -85,7 +85,7 @@ def with_address(
 
 
 def network_not_found(text: str, *, is_in_cluster: bool = False) -> NotFound:
-    """Managers do not reveal to a node whether a network exists that it may not join."""
+    """Managers report a network that is not attachable as missing, so the message mentions both causes."""
     qualifier = ", or it is not manually attachable" if is_in_cluster else ""
     return NotFound(f"network {text} not found{qualifier}", remedy="`pyswarm network ls` lists the networks.")
 
@@ -135,6 +135,6 @@ class PortAllocator:
 def _used_ports(network: "Networks") -> Iterator[tuple[str, str, int]]:
     for sandbox in network.standalone.present.values():
         yield from ((port.protocol, port.host_address, port.host_port) for port in sandbox.ports)
-    task_ports = [port for opened in network.machine.published().values() for port in opened]
+    task_ports = [port for opened in network.host.published().values() for port in opened]
     for protocol, number, _ in (*task_ports, *network.views.mesh.shares):
         yield from ((protocol, address, number) for address in (ports.ANY, ports.ANY6))

@@ -68,7 +68,7 @@ class SnapshotPipes:
         with ExitStack() as stack:
             os.mkfifo(path, 0o600)
             try:
-                # Both ends stay open until the runtime has its own, so that neither side sees an early end.
+                # Keep both ends open until the runtime has opened the FIFO, so that neither side sees an early EOF.
                 read_end = stack.enter_context(os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", 0))
                 write_end = stack.enter_context(os.fdopen(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", 0))
                 with suppress(PermissionError):  # the host's limit is lower
@@ -94,7 +94,10 @@ async def next_chunk(chunks: AsyncIterator[pb.VolumeChunk]) -> pb.VolumeChunk | 
 
 
 def _next_pause(seconds: float, *, fullness: float) -> float:
-    """Let the pipe get half full: a small message costs nearly as much as a large one, and a full pipe stalls btrfs."""
+    """Return the next pause between reads, aiming for a half-full pipe.
+
+    A small message costs nearly as much to send as a large one, but a full pipe stalls btrfs.
+    """
     if fullness < 0.5:
         return min(max(2 * seconds, _FILL_SECONDS), _FILL_SECONDS_MAX)
     return seconds / 2 if seconds > _FILL_SECONDS else 0.0

@@ -41,7 +41,7 @@ class PoolReporter:
                     log.warning("failed to update a standby; retrying", volume=volume.name, reason=error)
 
     async def run(self) -> NoReturn:
-        """The leader relies on the pool being inspected only after the previous report was answered."""
+        """Report until cancelled. The leader assumes that each inspection starts after the previous report's reply."""
         last_error = ""
         while True:
             self._is_due.clear()

@@ -32,7 +32,7 @@ def test_no_kind_of_container_is_reachable_at_its_own_address(node: RoutedNode):
                 if network != "bridge":
                     assert is_open(node.lan, NODE6, 8080 + number, inside, 80), network
                     targets[node.bridge_address(network, ipv6=True)] = inside
-            task = await node.networks.machine.attach("task", Joining(is_apart=True))
+            task = await node.networks.host.attach("task", Joining(is_apart=True))
             targets[task.address] = task.namespace
             for address, inside in targets.items():
                 assert is_closed(node.lan, address, 80, inside), f"the target of a published port at {address}"
@@ -75,9 +75,9 @@ def test_gateway_addresses_answer_containers_and_the_node_only(node: RoutedNode)
             await node.create_network("user", ipv6=True)
             web = await node.start("web", "user")
             (presence,) = node.networks.standalone.present.values()
-            await node.networks.machine.attach("task", Joining(has_ipv6=True))
+            await node.networks.host.attach("task", Joining(has_ipv6=True))
             of_network = (presence.seats[0].network.gateway, presence.seats[0].gateway6)
-            for gateway in (node.networks.machine.gateway, *of_network, str(SUBNET6.network_address + 1)):
+            for gateway in (node.networks.host.gateway, *of_network, str(SUBNET6.network_address + 1)):
                 assert is_open(web, gateway, 53, node.host)
                 assert is_open(node.host, gateway, 54, node.host)
                 assert is_closed(node.lan, gateway, 53, node.host), gateway
@@ -111,7 +111,7 @@ def test_packets_for_the_loopback_address_reach_no_container(node: RoutedNode, r
         set_sysctl(node.lan, "ipv4/conf/all/route_localnet", 1)
         async with node.worker():
             web = await node.start("web", ports=published(8080, "127.0.0.1"))
-            task = await node.networks.machine.attach("task")
+            task = await node.networks.host.attach("task")
             await node.networks.publish("task", [("tcp", 8081, 80), ("udp", 8081, 80)])
             for port, inside in ((8080, web), (8081, task.namespace)):
                 assert is_open(node.host, "127.0.0.1", port, inside, 80)

@@ -69,7 +69,7 @@ def test_a_router_stays_one_until_its_administrator_disables_forwarding(node: Ro
             assert routes(node)
         async with node.worker():
             assert routes(node)
-            inside = node.networks.machine.namespace_of(container_id("web"))
+            inside = node.networks.host.namespace_of(container_id("web"))
             assert is_closed(node.lan, node.bridge_address("web"), 80, inside)
             set_sysctl(node.host, "ipv4/ip_forward", 0)
             await node.periodic_check()

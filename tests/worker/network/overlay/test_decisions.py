@@ -83,7 +83,7 @@ def test_incremental_changes_leave_nothing_for_a_restarted_worker_to_change(batc
             difference, recomputed = remotes[kind].follow(views, changes), Remotes(views, OWN, is_encrypted=kind)
             assert {
                 a: hop for a, hop in routes.items() if a not in difference.previous
-            } | difference.wanted == recomputed.hops()
+            } | difference.desired == recomputed.hops()
             removed, added = ({turn[side] for turn in difference.peers} - {None} for side in (0, 1))
             assert (set(peers.values()) - removed) | added == set(recomputed.peers.values())
 

@@ -40,7 +40,7 @@ async def start_routed(node: RoutedNode, name: str, address: str, port: int) -> 
         sandbox = await networks.standalone.put(sandbox)
     SandboxFiles(node.paths).write(replace(sandbox, seats=(replace(attachment, network_id=network.id),)))
     node.specs[name] = StandaloneSpec(name, endpoints=(StandaloneEndpoint("user"),), ports=published(port))
-    inside = networks.machine.namespace_of(sandbox.id)
+    inside = networks.host.namespace_of(sandbox.id)
     ip_batch(inside, f"route add 172.18.0.1 via {sandbox.gateway} proto static")
     return inside
 

@@ -233,7 +233,7 @@ def test_ports_are_open_where_they_were_published_and_have_one_holder(node: Node
             with pytest.raises(AlreadyExists, match="port is already allocated"):
                 await nets.provider.current.check([("tcp", 8001, 80)])
             node.machine.nft("flush", "ruleset")
-            await nets.provider.current.machine.resync()
+            await nets.provider.current.host.resync()
             assert reaches(node.outside, "10.9.0.1", 8001)
             await nets.leave(id_of("web"))
             assert misses(here, "127.0.0.1", 8001)

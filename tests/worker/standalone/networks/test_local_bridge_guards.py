@@ -59,7 +59,7 @@ def test_a_cloud_machines_fence_is_back_no_later_than_the_rules_that_let_replies
             )
             # The event loop is blocked from here on, so the other tables are not restored.
             node.command("nft", "flush", "ruleset")
-            node.networks.machine._side.local_bridges.rewrite_rules()
+            node.networks.host._side.local_bridges.rewrite_rules()
             assert is_closed(app, LAN, 80, node.lan)
 
     node.run(scenario)
