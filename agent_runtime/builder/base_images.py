@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import runtime_pb2
 
 
 class BaseImages:
-    """With `pulls`, the registry is contacted even for images that are present locally."""
+    """Resolves a build's base images. If `pulls` is true, even images that are present locally are pulled."""
 
     def __init__(self, store: ImageStore, session: BuildSession, hold: Hold, *, pulls: bool) -> None:
         self._store = store

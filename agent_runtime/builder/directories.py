@@ -73,7 +73,7 @@ class BuildDirectories:
             self.in_use -= Counter([name])
 
     def records(self) -> Iterator[Record]:
-        """Blocks: it stats every file."""
+        """Yield a record for each cache directory. Blocks, because it stats every file."""
         for directory in sorted(self._cache_root.iterdir()):
             try:
                 metadata = msgspec.json.decode((directory / "about").read_bytes(), type=_Metadata)

@@ -124,8 +124,8 @@ async def _receive_answers(inputs: AsyncIterator[pb.BuildInput], session: BuildS
 
 
 @contextmanager
-def _disk_errors(what: str, directory: Path) -> Iterator[None]:
+def _disk_errors(subject: str, directory: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise disk_error(error, what, directory) from error
+        raise disk_error(error, subject, directory) from error

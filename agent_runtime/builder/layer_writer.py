@@ -23,7 +23,7 @@ from pyswarm.common.exception_groups import first_error
 _EARLY_SYNC_BYTES = 2 << 20
 
 Write = Callable[[Path], Awaitable[Collection[str] | None]]
-"""A function that creates an upper directory at a path, and returns the mount points if a container wrote it."""
+"""A function that creates an upper directory at a path. If a container wrote it, returns its mount points."""
 
 
 class LayerWriter:
@@ -81,7 +81,7 @@ async def _pack(staged: StagedLayer, chunks: Callable[[int], Iterator[TarChunk]]
     """Return a new layer's diff id. A large layer is written back while it is hashed, which speeds up the sync."""
     loop, is_large_or_packed = asyncio.get_running_loop(), asyncio.Event()
 
-    def counted(upper: int) -> Iterator[TarChunk]:
+    def counted_chunks(upper: int) -> Iterator[TarChunk]:
         total = 0
         for chunk in chunks(upper):
             if total < _EARLY_SYNC_BYTES <= total + chunk.size:
@@ -91,7 +91,7 @@ async def _pack(staged: StagedLayer, chunks: Callable[[int], Iterator[TarChunk]]
 
     try:
         async with asyncio.TaskGroup() as tasks:
-            packing = tasks.create_task(run_to_completion(partial(staged.pack, counted), takes_long=True))
+            packing = tasks.create_task(run_to_completion(partial(staged.pack, counted_chunks), takes_long=True))
             packing.add_done_callback(lambda _: is_large_or_packed.set())
             await is_large_or_packed.wait()
             if not packing.done():

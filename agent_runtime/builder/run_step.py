@@ -117,7 +117,8 @@ class Runner:
             limits=request.limits,
             tuning=request.tuning if request.HasField("tuning") else None,
             ulimits=request.ulimits,
-            # A log loses nothing even if the client is slow. But it is a file on disk, and scripts may print secrets.
+            # A log file loses no output even if the client is slow, but it is stored on disk, so it is not used for
+            # steps that could print a secret.
             log_driver=types_pb2.LogDriver(name="none") if run_mounts.has_secrets else _STEP_LOG,
             network_namespace=network.network_namespace,
             dns_servers=network.dns_servers,

@@ -1,4 +1,4 @@
-"""SSH agent forwarding: a socket that leads to the client's SSH agent while a build step runs."""
+"""SSH agent forwarding: a socket that proxies to the client's SSH agent while a build step runs."""
 
 import asyncio
 import os

@@ -52,9 +52,11 @@ _UNLIMITED = 2**64 - 1
 
 
 class HostInfo(msgspec.Struct, frozen=True):
-    """What this host provides. `capabilities`: the daemon's bounding set; `nofile_hard`: the daemon's limit;
-    `init_program`: the path of the init for containers that request one, "" if it was not built; `containers`,
-    `volumes`: their directories; `oom_score_adj`: the daemon's, which containers inherit.
+    """Facts about this host that a container's spec depends on.
+
+    `capabilities` (the bounding set), `nofile_hard` and `oom_score_adj` are the daemon's own values; containers inherit
+    the last. `init_program` is the path of the init binary, or "" if it was not built. `containers` and `volumes` are
+    the directories that hold them.
     """
 
     capabilities: frozenset[str]
@@ -127,8 +129,8 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
 
         spec = apply_confinement(spec, config.confinement, host.capabilities, host.all_cgroups)
     # The init is mounted in /dev, so mounting the host's /dev would hide it.
-    may_have_dev = config.confinement.privileged and not config.init
-    extra = _mounts(container_id, mounts_of(config, image), host, config.task_directory, may_have_dev=may_have_dev)
+    may_mount_dev = config.confinement.privileged and not config.init
+    extra = _mounts(container_id, mounts_of(config, image), host, config.task_directory, may_mount_dev=may_mount_dev)
     spec = msgspec.structs.replace(spec, mounts=(*spec.mounts, *_init_mount(config, host), *extra))
     return _with_ulimits(spec, (*host.ulimits, *config.ulimits))
 
@@ -255,10 +257,10 @@ def _init_mount(config: pb.ContainerConfig, host: HostInfo) -> tuple[Mount, ...]
 
 
 def _mounts(
-    container_id: str, requested: Sequence[types.Mount], host: HostInfo, task_directory: str, *, may_have_dev: bool
+    container_id: str, requested: Sequence[types.Mount], host: HostInfo, task_directory: str, *, may_mount_dev: bool
 ) -> tuple[Mount, ...]:
     mounts = [
-        _mount(mount, _source(container_id, mount, host, task_directory), may_have_dev=may_have_dev)
+        _mount(mount, _source(container_id, mount, host, task_directory), may_mount_dev=may_mount_dev)
         for mount in requested
     ]
     targets: set[str] = set()
@@ -301,9 +303,9 @@ def volume_directory(container_id: str, mount: types.Mount, host: HostInfo) -> s
     return f"{host.containers}/{container_id}/{CONTAINER_VOLUMES}/{quote(target, safe='')}"
 
 
-def _mount(mount: types.Mount, source: str, *, may_have_dev: bool) -> Mount:
+def _mount(mount: types.Mount, source: str, *, may_mount_dev: bool) -> Mount:
     target = _absolute(mount.target, "the mount target")
-    if target == "/" or is_reserved_target(target, is_bind=mount.type == types.BIND, is_privileged=may_have_dev):
+    if target == "/" or is_reserved_target(target, is_bind=mount.type == types.BIND, is_privileged=may_mount_dev):
         raise InvalidArgument(f"invalid mount target {target}", remedy="Mount it elsewhere, for example under /mnt.")
     if mount.type == types.TMPFS and not mount.is_task_volume:
         size = (f"size={mount.tmpfs_size_bytes}",) if mount.tmpfs_size_bytes else ()
@@ -332,14 +334,14 @@ def _bind_options(mount: types.Mount) -> tuple[str, ...]:
     )
 
 
-def _absolute(path: str, what: str) -> str:
-    _reject_nul(path, what)
+def _absolute(path: str, subject: str) -> str:
+    _reject_nul(path, subject)
     if not path.startswith("/"):
-        raise InvalidArgument(f"{what} {path!r} is not an absolute path", remedy="Start it with `/`.")
+        raise InvalidArgument(f"{subject} {path!r} is not an absolute path", remedy="Start it with `/`.")
     # normpath keeps two leading slashes, to which POSIX allows a special meaning.
     return "/" + posixpath.normpath(path).lstrip("/")
 
 
-def _reject_nul(value: str, what: str) -> None:
+def _reject_nul(value: str, subject: str) -> None:
     if "\0" in value:
-        raise InvalidArgument(f"{what} contains a NUL character", remedy="Remove it.")
+        raise InvalidArgument(f"{subject} contains a NUL character", remedy="Remove it.")

@@ -58,7 +58,8 @@ def compile_container(
 ) -> Program:
     """Return the program for `spec`. `is_directory` names the passed mounts that are directories.
 
-    `is_held`: pause at the gate before anything of the container is executed. A child that is given `go` always pauses.
+    If `is_held` is true, the child waits at the start barrier before it executes the container's program. It always
+    waits if `handover` includes the `go` pipe, which the OCI CLI uses to start it.
     """
     w = Writer()
     w.clone_flags = clone_flags(spec)
@@ -102,7 +103,10 @@ def compile_container(
 def _assemble_rootfs(
     w: Writer, spec: Spec, handover: Handover, initial_mounts: InitialMounts, is_directory: frozenset[str]
 ) -> tuple[RootfsWriter, Slot]:
-    """Write all steps up to the hooks and the masking after them. Also returns the slot of the working directory."""
+    """Write the steps that assemble the rootfs, run the hooks and mask paths.
+
+    Return the rootfs writer and the slot of the working directory.
+    """
     w.field = "root"
     w.call("umask", 0, label="clear the umask")
     rootfs = initial_mounts.attach(w, handover.slot("rootfs"))
@@ -151,7 +155,7 @@ def _sysctls(w: Writer, rootfs: RootfsWriter, spec: Spec, handover: Handover) ->
     w.field = "linux.sysctl"
     # Use the descriptor of a procfs with nothing mounted in it: the path /proc might lead to something else.
     proc = rootfs.proc if "stdout" in handover else None
-    proc = proc or rootfs.detached_mount("proc", (), "look at /proc/sys")
+    proc = proc or rootfs.detached_mount("proc", (), "open /proc/sys")
     for key, value in spec.linux.sysctl.items():
         w.field, file = f"linux.sysctl.{key}", w.new_slot()
         # An old kernel may lack one of the default sysctls; any other missing sysctl is an error.
@@ -179,7 +183,7 @@ def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, handover: Handove
         path, label = w.text(name), f"make {device.path}"
         w.call("mknodat", parents[directory], path, mode, number, label=label, tolerated=exists)
         if not is_root_owned:
-            label = f"give {device.path} away"
+            label = f"change the owner of {device.path}"
             w.call("fchownat", parents[directory], path, device.uid, device.gid, n.AT_SYMLINK_NOFOLLOW, label=label)
     w.field = "linux.devices"
     dev = parents.get("/dev") or rootfs.directory("/dev")
@@ -202,7 +206,7 @@ def _standard_streams(w: Writer, rootfs: RootfsWriter, handover: Handover, proce
     for number, source in enumerate((stdin, handover.slot("stdout"), handover.slot("stderr"))):
         w.call("dup3", source, number, 0, label="set up the standard streams")
     if process.terminal:
-        w.call("ioctl", 0, n.TIOCSCTTY, 0, label="take the terminal")
+        w.call("ioctl", 0, n.TIOCSCTTY, 0, label="set the controlling terminal")
 
 
 def _oom_score(w: Writer, rootfs: RootfsWriter, process: Process) -> None:

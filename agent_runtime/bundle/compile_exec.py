@@ -117,6 +117,6 @@ def compile_exec(process: Process, handover: ExecHandover, *, seccomp: bytes) ->
     for number, source in enumerate(handover.streams):
         w.call("dup3", source, number, 0, label="set up the standard streams")
     if process.terminal:
-        w.call("ioctl", 0, n.TIOCSCTTY, 0, label="take the terminal")
+        w.call("ioctl", 0, n.TIOCSCTTY, 0, label="set the controlling terminal")
     exec_process(w, process, cwd=cwd, seccomp=Filter(seccomp))
     return w.finish()

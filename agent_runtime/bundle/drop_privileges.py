@@ -8,7 +8,7 @@ steps.
 The filter comes right before execve, so it only has to allow what the program itself needs. Without `no_new_privs`,
 installing a filter requires CAP_SYS_ADMIN. That capability is retained until then, and execve drops it: the program's
 capabilities follow only from its user and its bounding, inheritable and ambient sets. If a child waits for its start
-with the filter installed (`_waits_filtered`), the filter must also allow the calls in between.
+with the filter installed (`_filters_before_wait`), the filter must also allow the calls in between.
 """
 
 import errno
@@ -24,9 +24,12 @@ from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Program
 from pyswarm.agent_runtime.kernel.program_format import READY
 
 _RESET_SIGNALS = (13, 25, 32, 33)
-"""Python ignores SIGPIPE and SIGXFSZ, and posix_spawn the two signals that threads use; execve would preserve that."""
+"""Python ignores SIGPIPE and SIGXFSZ, and posix_spawn ignores the two signals reserved for threads.
+
+They would stay ignored across execve.
+"""
 _SIG_SETMASK = 2
-_MISSING = (errno.ENOENT, errno.ENOTDIR, errno.EACCES)
+_NOT_FOUND_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.EACCES)
 
 
 def reset_signals(w: Writer) -> None:
@@ -44,7 +47,7 @@ def block_signals(w: Writer) -> None:
 
 @dataclass(frozen=True)
 class StartBarrier:
-    """Synchronization between a child and its parent. With `go`, the child pauses before it executes anything: it
+    """Synchronization between a child and its parent. If `go` is set, the child pauses before it executes anything: it
     writes to `ready`, and continues when a byte arrives on `go`.
     """
 
@@ -58,7 +61,7 @@ class StartBarrier:
 
 
 AT_THE_GATE = StartBarrier(REPORT_SLOT, GATE_SLOT)
-"""Pause at the gate a second time. A missing program is then reported by execve, as it is without a pause."""
+"""Wait on the start barrier a second time. A missing program is then reported by execve, as it is without the wait."""
 
 
 @dataclass(frozen=True)
@@ -95,7 +98,7 @@ def apply_apparmor_profile(w: Writer, process: Process) -> None:
     w.field, file = "process.apparmorProfile", w.new_slot()
     command = f"exec {process.apparmor_profile}".encode()
     path = w.text("/proc/thread-self/attr/apparmor/exec")
-    w.call("openat", n.AT_FDCWD, path, os.O_WRONLY | os.O_CLOEXEC, 0, label="speak to AppArmor", save=file)
+    w.call("openat", n.AT_FDCWD, path, os.O_WRONLY | os.O_CLOEXEC, 0, label="open the AppArmor interface", save=file)
     w.call(
         "write", file, w.block(command), len(command), label=f"apply the AppArmor profile {process.apparmor_profile}"
     )
@@ -146,7 +149,7 @@ def _find_program(w: Writer, process: Process, cwd: Slot) -> None:
     """Check that the program exists, so that `create` can report a missing one. Other execve errors show at start."""
     w.field = "process.args"
     paths = [w.text(path) for path in _candidates(process)]
-    missing = tuple((number, 0) for number in _MISSING)
+    missing = tuple((number, 0) for number in _NOT_FOUND_ERRNOS)
     for index, path in enumerate(paths):
         w.call("faccessat2", cwd, path, os.X_OK, 0, label=FIND_LABEL, skip=len(paths) - index, tolerated=missing)
     w.call("faccessat2", cwd, paths[0], os.X_OK, 0, label=FIND_LABEL)
@@ -158,27 +161,27 @@ def _find_program(w: Writer, process: Process, cwd: Slot) -> None:
 
 def _wait(w: Writer, process: Process, seccomp: Filter, hold: StartBarrier, go: Slot) -> None:
     if not hold.is_released_by_parent:
-        w.call("prctl", n.PR_SET_PDEATHSIG, 0, 0, 0, 0, label="outlive the creator")
-    waits_filtered = _waits_filtered(process, seccomp, hold)
-    if waits_filtered:
+        w.call("prctl", n.PR_SET_PDEATHSIG, 0, 0, 0, 0, label="clear the parent-death signal")
+    filter_first = _filters_before_wait(process, seccomp, hold)
+    if filter_first:
         _install_seccomp(w, process, seccomp, hold)
     w.call("write", hold.ready, w.block(READY), 1, label="report that the container is created")
     w.call("read", go, w.block(bytes(8)), 1, label=WAIT_LABEL, least=1)
-    if not waits_filtered:
+    if not filter_first:
         _install_seccomp(w, process, seccomp, None)
 
 
-def _waits_filtered(process: Process, seccomp: Filter, hold: StartBarrier) -> bool:
+def _filters_before_wait(process: Process, seccomp: Filter, hold: StartBarrier) -> bool:
     """Whether to install the filter before the wait. The daemon's filter always allows the remaining calls."""
-    return hold.is_released_by_parent or bool(_needed_to_wait(process, listener=seccomp.listener))
+    return hold.is_released_by_parent or bool(_syscalls_for_wait(process, listener=seccomp.listener))
 
 
 def syscalls_required_by_start(process: Process, *, listener: bool) -> tuple[str, ...]:
     """Return the system calls that any filter must allow for a container to start, besides those of its program."""
-    return (*_needed_to_wait(process, listener=listener), "execve")
+    return (*_syscalls_for_wait(process, listener=listener), "execve")
 
 
-def _needed_to_wait(process: Process, *, listener: bool) -> tuple[str, ...]:
+def _syscalls_for_wait(process: Process, *, listener: bool) -> tuple[str, ...]:
     """Return the calls needed to wait with the filter installed; normally none, as the filter comes after the wait.
 
     It comes first if a listener must see every call, or if a process in the container could ptrace the child and so
@@ -249,7 +252,7 @@ def _execute(w: Writer, process: Process) -> None:
     w.field = "process.args"
     name = process.args[0]
     argv, envp = w.strings(process.args), w.strings(process.env)
-    missing = () if "/" in name else tuple((number, 0) for number in _MISSING)
+    missing = () if "/" in name else tuple((number, 0) for number in _NOT_FOUND_ERRNOS)
     for candidate in _candidates(process):
         w.call("execve", w.text(candidate), argv, envp, label=f"execute {candidate}", tolerated=missing)
 

@@ -19,7 +19,7 @@ _ROOTFS_POINT, _EMPTY_POINT = "/rootfs", "/empty"
 
 
 class InitialMounts(Protocol):
-    """Used for one program; the methods are called in this order."""
+    """An instance is used for one program, and its methods are called in the order listed."""
 
     def mounts_before_masking(self, mounts: Sequence[Mount]) -> int:
         """Return the number of mounts after which masked and read-only paths are applied."""

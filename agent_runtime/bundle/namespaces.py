@@ -1,6 +1,6 @@
-"""List the system calls with which a container joins its cgroups and namespaces and sets its host name. Pure.
+"""Write the system calls with which a container joins its cgroups and namespaces and sets its host name. Pure.
 
-They begin its start program: the list of calls that the executor later makes in the new process.
+These calls come first in the start program, the list of system calls that the executor later makes in the new process.
 """
 
 import os

@@ -37,7 +37,7 @@ def program_for(
 ) -> Program:
     """Return the start program for one of the daemon's containers; see `compile_container`.
 
-    A program that `has_secrets` is not cached, because the cache would hold them long after their task has ended.
+    If `has_secrets` is true, the program is not cached: the cache would keep the secrets long after the task has ended.
     """
     hostname_line = f"{_VARIABLE}{spec.hostname}"
     env = tuple(f"{_VARIABLE}{_PLACEHOLDER}" if line == hostname_line else line for line in spec.process.env)

@@ -78,7 +78,7 @@ class RootfsWriter:
         """
         here, not_mounted = self._w.text("."), ((errno.EINVAL, 0), (errno.ENOENT, 0))
         for path in kernel_mounts:
-            self._w.call("umount2", self._w.text(path), n.MNT_DETACH, label=f"leave {path}", tolerated=not_mounted)
+            self._w.call("umount2", self._w.text(path), n.MNT_DETACH, label=f"unmount {path}", tolerated=not_mounted)
         self._w.call("fchdir", self._root, label="enter the rootfs")
         self._w.call("mount", here, self._w.text("/"), 0, n.MS_MOVE, 0, label="move the rootfs over the root")
         self._w.call("chroot", here, label="make the rootfs the root")
@@ -253,7 +253,7 @@ class RootfsWriter:
         """Mask files with the container's /dev/null, and directories with the empty one from `attach_empty`."""
         w, clone = self._w, n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC
         null, empty = w.text("null"), w.text(empty_point)
-        assert self.dev is not None, "there is no /dev of the container's own"
+        assert self.dev is not None, "the container has its own /dev"
         for path in paths:
             label, mask = f"hide {path}", w.new_slot()
             target = self._open_mask_target(path, label, file_calls=2)
@@ -284,8 +284,11 @@ class RootfsWriter:
             w.call("move_mount", mask, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
     def _open_mask_target(self, path: str, label: str, *, file_calls: int) -> Slot:
-        """Open a path to be masked. `file_calls` calls that mask a file follow, then two that mask a directory. Those
-        for the other type are skipped, and all are skipped if the path does not exist.
+        """Open a path that is to be masked.
+
+        The caller must next write the calls that mask a file (`file_calls` is their number), followed by two calls that
+        mask a directory. At run time, only the calls that match the path's type are made, and none if the path does not
+        exist.
         """
         target, relative = self._w.new_slot(), path.lstrip("/")
         self._open(

@@ -38,14 +38,14 @@ def take_terminal(w: Writer, process: Process, master: Slot, slave: Slot) -> Non
     if process.console_size is not None:
         size = struct.pack("=4H", process.console_size.height, process.console_size.width, 0, 0)
         w.call("ioctl", master, n.TIOCSWINSZ, w.block(size), label="set the terminal's size")
-    w.call("ioctl", slave, n.TIOCSCTTY, 0, label="take the terminal")
-    w.call("fchownat", slave, w.text(""), process.user.uid, -1, n.AT_EMPTY_PATH, label="give the terminal to the user")
+    w.call("ioctl", slave, n.TIOCSCTTY, 0, label="set the controlling terminal")
+    w.call("fchownat", slave, w.text(""), process.user.uid, -1, n.AT_EMPTY_PATH, label="change the terminal's owner")
     for number in range(3):
         w.call("dup3", slave, number, 0, label="set up the standard streams")
     w.call("dup3", master, CONSOLE_MASTER, os.O_CLOEXEC, label="hand over the terminal")
 
 
 def sync_with_parent(w: Writer, sync: Slot, message: bytes) -> None:
-    """Wait until the parent has done its part."""
-    w.call("write", sync, w.block(message), 1, label="call the creator")
+    """Send `message` to the parent, and wait until it has handled the request."""
+    w.call("write", sync, w.block(message), 1, label="notify the parent process")
     w.call("read", sync, w.block(bytes(8)), 1, label="wait for the parent process")

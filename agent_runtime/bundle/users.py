@@ -45,10 +45,10 @@ def resolve(user_spec: str, passwd: str, group: str, added: Sequence[str] = ()) 
 
 
 def with_default_environment(process: Process, passwd: str, *, sockets: int = 0) -> Process:
-    """Add missing variables, as runc and crun do: HOME (the user's, or `/`), and those of sd_listen_fds(3) if there are
-    `sockets`.
+    """Add missing variables, as runc and crun do: HOME (the user's home, or `/`) and, if `sockets` is not zero, the
+    variables of sd_listen_fds(3).
 
-    Of two variables with the same name only the later is retained, because programs would see the first.
+    If a variable is set twice, only the last value is kept; otherwise programs would see the first.
     """
     env = {line.partition("=")[0]: line for line in process.env}
     if "HOME" not in env:

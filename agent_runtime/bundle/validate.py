@@ -1,7 +1,7 @@
 """Validate a config.json, naming the field in each error. Pure.
 
-What decoding has checked (types, required fields) is not repeated. Problems that only the kernel or the disk can detect
-show when the start program runs, whose operations name their fields too. `validate_linux.py` validates the `linux`
+Types and required fields have already been checked by decoding. Problems that only the kernel or the disk can detect
+are reported when the start program runs; those errors also name the field. `validate_linux.py` validates the `linux`
 object.
 """
 

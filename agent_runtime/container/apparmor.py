@@ -50,7 +50,7 @@ class AppArmorProfiles:
             return DEFAULT_APPARMOR_PROFILE
         if not requested:
             return ""
-        # Stacks and namespaces are not listed under the name that selects them; the kernel checks those.
+        # Stacked and namespaced profiles are not listed under the requested name, so the kernel is left to check them.
         is_plain = "//&" not in requested and not requested.startswith((":", "&"))
         if is_plain and (loaded := self._host.loaded_profiles()) is not None and requested not in loaded:
             # A task's status has no field for a remedy, so it goes into the message.

@@ -75,8 +75,10 @@ class Containers:
         self._default_log_driver = default_log_driver or LogDriver()
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
-        """Create a container and hold it ready to start, or return the existing one if it has the same config. A
-        restartable container gets no process until it is started.
+        """Create a container and its process, which waits to be started.
+
+        If the container already exists with the same config, return it. A restartable container gets no process until
+        it is started.
         """
         check_id(container_id)
         if (existing := self._existing(container_id, config)) is not None:
@@ -107,7 +109,7 @@ class Containers:
     async def run(self, container_id: str, config: pb.ContainerConfig, *, remove: bool) -> pb.Container:
         """Create and run a container; return it when it has stopped and, with `remove`, has been removed.
 
-        This is the fastest path, as the container is never held; its files are erased in the background afterwards. If
+        This is the fastest path: the process never waits to be started, and files are erased in the background. If
         the caller disconnects, the container is left as it is. Raises the same errors as `create` and `start`.
         """
         check_id(container_id)

@@ -23,7 +23,7 @@ from pyswarm.proto.model.confinement import Confinement
 _EXCLUDED_DEV_ENTRIES = frozenset({"pts", "shm", "fd", "mqueue", ".lxc", ".lxd-mounts", ".udev", "console", "ptmx"})
 """Entries of the host's /dev that a privileged container does not get, because it has its own."""
 _NVIDIA_HOOKS = ("nvidia-ctk", "nvidia-cdi-hook")
-_NEEDLESS_HOOKS = frozenset({"chmod", "enable-cuda-compat", "disable-device-node-modification"})
+_IGNORED_HOOKS = frozenset({"chmod", "enable-cuda-compat", "disable-device-node-modification"})
 
 
 @dataclass
@@ -124,7 +124,7 @@ def _emulate_hook(hook: cdi.Hook, device_set: DeviceSet) -> None:
     elif command == "update-ldcache":
         device_set.libraries += [value for flag, value in pairwise(args) if flag == "--folder"]
         device_set.links.update(_library_names(device_set))
-    elif command not in _NEEDLESS_HOOKS:
+    elif command not in _IGNORED_HOOKS:
         raise FailedPrecondition(
             f"CDI device injection failed: the hook {hook.path} {command} is not supported",
             remedy="Remove the hook from the CDI spec, and use only device nodes, mounts and environment variables.",

@@ -46,10 +46,10 @@ class HeldProcess:
 
 
 class Entry:
-    """`lock` serializes operations; `ended` is set once the container has stopped or is gone; `cleaned` once its cgroup
-    is removed. Each run of a restartable container has its own two events.
+    """The state of one container. `record` is immutable, and only `Inventory` replaces it.
 
-    `record` is immutable, and only `Inventory` replaces it.
+    `lock` serializes operations. `ended` is set once the container has stopped or been removed, and `cleaned` is set
+    once its cgroup is removed. Both events are replaced for each run of a restartable container.
     """
 
     def __init__(self, record: ContainerRecord, directory: Path, tasks: asyncio.TaskGroup) -> None:
@@ -76,7 +76,7 @@ class Entry:
         self.is_stopping = False
         """This run has been sent its stop signal."""
         self.unpause_count = 0
-        """Lets a freeze detect that the container ran in between."""
+        """Lets the code that froze the container detect that it was unpaused in the meantime."""
         self._output: Pump | None = None
         self._serialized_cache: tuple[ContainerRecord, bytes] | None = None
         self.reclaiming: asyncio.Task[None] | None = None

@@ -84,7 +84,7 @@ class ExitHandler:
         self._exits.watch(entry.pidfd, lambda status: self._on_exit(container_id, Exited(status=status)))
 
     def release(self, container_id: str) -> None:
-        """Let the spawner forget a container, without waiting for it."""
+        """Tell the spawner to release a container's resources, without waiting for it to do so."""
         self._tasks.create_task(self._release(container_id))
 
     async def _release(self, container_id: str) -> None:

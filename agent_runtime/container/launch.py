@@ -1,11 +1,13 @@
 """Launch a container's main process: prepare and hold it at creation, then start it; or do both in one cold start.
 
-A created container is *held*: a child with everything set up (namespaces, mounts, cgroup, privileges, seccomp) waits
-before its execve, at a gate that `start` opens. The spawner holds it for the daemon that created it. It is not recorded
-on disk, and exits when either of them does. In that case, or if it could not be held, `start` does all the work and
-reports any errors. A restartable container is never held: it may wait for months, and its network is unknown until it
-starts. Neither is one whose volumes are set up at its start (`mounts/volume_setup.py`). `containers.py` updates the
-record after a start.
+A created container is *held*: its process is fully set up (namespaces, mounts, cgroup, privileges, seccomp) and waits
+just before execve on a start barrier (a pipe, called the gate), which `start` releases. The held process is not
+recorded on disk, and exits if the spawner or the daemon that created it exits. In that case, or if the container could
+not be held, `start` does all the work and reports any errors.
+
+A restartable container is never held: it may wait for months, and its network is unknown until it starts. Nor is a
+container whose volumes are set up at its start (`mounts/volume_setup.py`). `containers.py` updates the record after a
+start.
 """
 
 import asyncio
@@ -224,7 +226,7 @@ class Launcher:
                 terminal=terminal is not None,
                 when_sent=prepared.close,
                 seconds=START_SECONDS,
-                beside=prepared.joins_pid_namespace,
+                joins_pid_namespace=prepared.joins_pid_namespace,
                 pauses=pauses,
             )
         except (StartFailed, SwarmError, TimeoutError, OSError) as error:

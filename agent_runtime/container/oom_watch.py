@@ -29,7 +29,7 @@ REPORT_INTERVAL_SECONDS = 1.0
 
 
 @dataclass
-class _Watched:
+class _WatchState:
     reported: int
     """How many kills have been reported."""
     timer: asyncio.TimerHandle | None = None
@@ -48,7 +48,7 @@ class OomWatch:
         self._cgroups = cgroups
         self._on_oom_kill = on_oom_kill
         self._loop = asyncio.get_running_loop()
-        self._watched: dict[str, _Watched] = {}
+        self._watched: dict[str, _WatchState] = {}
         self._names: dict[int, str] = {}
         self._inotify: Inotify | None = None
         """Created lazily: containers run as the host's root, and may have used up that user's inotify instances."""
@@ -56,7 +56,7 @@ class OomWatch:
     def watch(self, name: str, *, reported: int = 0) -> None:
         """Watch a running container until `forget`. `reported` is the number of kills that are already known."""
         assert name not in self._watched, name
-        watched = self._watched[name] = _Watched(reported)
+        watched = self._watched[name] = _WatchState(reported)
         watched.timer = self._loop.call_later(WATCH_DELAY_SECONDS, self._begin, name, watched)
 
     def forget(self, name: str) -> None:
@@ -85,7 +85,7 @@ class OomWatch:
             self._loop.remove_reader(self._inotify.descriptor)
             self._inotify.close()
 
-    def _begin(self, name: str, watched: _Watched) -> None:
+    def _begin(self, name: str, watched: _WatchState) -> None:
         watched.timer = None
         try:
             if "memory" not in self._cgroups.layout.v1:
@@ -115,13 +115,13 @@ class OomWatch:
         for name in list(names):
             self._check(name, self._watched[name])
 
-    def _on_v1_event(self, name: str, watched: _Watched) -> None:
+    def _on_v1_event(self, name: str, watched: _WatchState) -> None:
         assert watched.eventfd is not None
         os.eventfd_read(watched.eventfd)
         watched.recheck_delays = list(RECHECK_DELAYS_SECONDS)
         self._check(name, watched)
 
-    def _check(self, name: str, watched: _Watched) -> None:
+    def _check(self, name: str, watched: _WatchState) -> None:
         if watched.timer is not None:
             return  # a check is already scheduled
         now = self._loop.time()
@@ -135,6 +135,6 @@ class OomWatch:
         elif watched.recheck_delays:
             watched.timer = self._loop.call_later(watched.recheck_delays.pop(0), self._recheck, name, watched)
 
-    def _recheck(self, name: str, watched: _Watched) -> None:
+    def _recheck(self, name: str, watched: _WatchState) -> None:
         watched.timer = None
         self._check(name, watched)

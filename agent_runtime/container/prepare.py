@@ -57,7 +57,10 @@ _ETC_MOUNT_POINTS = dict.fromkeys(etc_files.NAMES, "")
 
 @dataclass
 class Prepared:
-    """A container ready to be cloned. `descriptors` as in `spawner/protocol.py`; `close` them once they are sent."""
+    """A container that is ready to be cloned.
+
+    `descriptors` are described in `spawner/protocol.py`. Call `close` once they have been sent.
+    """
 
     spec: Spec
     program: Program
@@ -105,7 +108,7 @@ class Preparer:
     view: CgroupView | None = None
     caps: ContainerCaps | None = None
     build_step_extras: dict[str, BuildStepExtras] = field(default_factory=dict, init=False, compare=False)
-    """Keyed by container ID. The layers of build steps never recur, so nothing is cached for them."""
+    """Keyed by container ID. A build step's layers are used only once, so nothing is cached for them."""
     _users: dict[_UserCacheKey, users.ResolvedUser] = field(default_factory=dict, init=False, compare=False)
 
     @cached_property
@@ -140,27 +143,27 @@ class Preparer:
         return program
 
     def prepare(
-        self, record: ContainerRecord, built: Spec | None = None, *, held: bool = False, stdin: int | None = None
+        self, record: ContainerRecord, spec: Spec | None = None, *, held: bool = False, stdin: int | None = None
     ) -> Prepared:
-        """Create and open everything. `built`: the spec from the container's creation, if available; `held`: the
+        """Create and open everything. `spec`: the spec from the container's creation, if available; `held`: the
         program waits for its start; `stdin`: a pipe to use instead of its FIFO.
 
         Raises SwarmError or OSError, leaving no cgroup behind.
         """
         config = record.current_config
-        if built is None or record.limits is not None:
-            built = build.build(record.id, config, record.created.image, self.host)
+        if spec is None or record.limits is not None:
+            spec = build.build(record.id, config, record.created.image, self.host)
         if self.apparmor.is_enabled:
             process = msgspec.structs.replace(
-                built.process, apparmor_profile=self.apparmor.profile_for(config.confinement)
+                spec.process, apparmor_profile=self.apparmor.profile_for(config.confinement)
             )
-            built = msgspec.structs.replace(built, process=process)
+            spec = msgspec.structs.replace(spec, process=process)
         opened: list[int] = []
         try:
             devices = self.privileges.make_cgroup(record.id, config) if _has_custom_privileges(config) else None
             if devices is None:
                 self.cgroups.create(record.id, build.limits_of(config.limits))
-            return self._open_all(record, built, opened, devices, held=held, stdin=stdin)
+            return self._open_all(record, spec, opened, devices, held=held, stdin=stdin)
         except BaseException:
             close_all(opened)
             self.cgroups.remove(record.id)
@@ -186,7 +189,7 @@ class Preparer:
         rootfs = close_later(self.overlay(record, directory, layers))
         spec = _with_user(spec, self._user(record, rootfs, is_unchanged=not upper_names))
         if record.config.run_as_non_root and spec.process.user.uid == 0:
-            raise _runs_as_root(record.config)
+            raise _runs_as_root_error(record.config)
         if devices is not None:
             spec = self.privileges.add_devices(spec, devices, rootfs)
         if "etc" in upper_names or layers == record.created.layers:
@@ -208,8 +211,8 @@ class Preparer:
                 opening.network_namespace(record.config.network_namespace)
             )
         terminal, extras = None, self.build_step_extras.get(record.id, _NO_EXTRAS)
-        handed_over = _handed_over(spec, handover)
-        for name, mount in handed_over.items():
+        daemon_mounts = _daemon_mounts(spec, handover)
+        for name, mount in daemon_mounts.items():
             if mount.type == "devpts":
                 opened_by_name[name] = close_later(opening.devpts(mount))
                 terminal, slave = map(close_later, opening.terminal_in(spec, opened_by_name[name]))
@@ -219,16 +222,16 @@ class Preparer:
                 opened_by_name[name] = close_later(make() if make else opening.bind_source(mount))
         directories = frozenset(
             name
-            for name in handed_over
+            for name in daemon_mounts
             if name not in opened_by_name or stat.S_ISDIR(os.fstat(opened_by_name[name]).st_mode)
         )
         if record.config.mounts:
             own_roots = tuple(f"{path}/" for path in (record.config.task_directory, self.host.secrets) if path)
-            volume_setup.create_nested_mount_points(spec, handed_over, directories, own=own_roots)
+            volume_setup.create_nested_mount_points(spec, daemon_mounts, directories, own=own_roots)
         granted = frozenset(spec.process.capabilities.bounding)
         seccomp = self.filter_for(record.config, granted)
         program = program_for(
-            _as_executed(spec, record.config, extras.env),
+            _with_runtime_variables(spec, record.config, extras.env),
             handover,
             seccomp=seccomp,
             is_directory=directories,
@@ -252,7 +255,7 @@ class Preparer:
         elif has_stdin:
             pending["stdin"] = opening.fifo(calls, leading[1], STDIN, spec)
         pending |= self._etc_mounts(calls, record, spec, leading[1], generated)
-        pending |= self._cgroup_mounts(calls, record, handed_over, opened_by_name)
+        pending |= self._cgroup_mounts(calls, record, daemon_mounts, opened_by_name)
         results = calls.make()
         leading_fds = [close_later(results[index]) for index in leading]
         opened_by_name |= {name: close_later(results[index]) for name, index in pending.items()}
@@ -279,7 +282,11 @@ class Preparer:
         }
 
     def _cgroup_mounts(
-        self, calls: SyscallBatch, record: ContainerRecord, handed_over: Mapping[str, Mount], opened: Mapping[str, int]
+        self,
+        calls: SyscallBatch,
+        record: ContainerRecord,
+        daemon_mounts: Mapping[str, Mount],
+        opened: Mapping[str, int],
     ) -> dict[str, int]:
         """Create mounts of the container's cgroups, and of the directory with their mount points."""
         if self.view is None:
@@ -291,7 +298,7 @@ class Preparer:
                 str(separate.get(mount.source) or self.view.source(mount.source, record.id)),
                 is_writable="rw" in mount.options,
             )
-            for name, mount in handed_over.items()
+            for name, mount in daemon_mounts.items()
             if name not in opened
         }
 
@@ -365,7 +372,7 @@ def _with_user(spec: Spec, resolved_user: users.ResolvedUser) -> Spec:
     return msgspec.structs.replace(spec, process=process)
 
 
-def _runs_as_root(config: pb.ContainerConfig) -> FailedPrecondition:
+def _runs_as_root_error(config: pb.ContainerConfig) -> FailedPrecondition:
     cause = f"its user {config.user} is root" if config.user else f"the image {config.image} runs as root"
     # A task's status has no field for a remedy, so it goes into the message.
     return FailedPrecondition(
@@ -374,7 +381,7 @@ def _runs_as_root(config: pb.ContainerConfig) -> FailedPrecondition:
     )
 
 
-def _as_executed(spec: Spec, config: pb.ContainerConfig, extra_env: Sequence[str]) -> Spec:
+def _with_runtime_variables(spec: Spec, config: pb.ContainerConfig, extra_env: Sequence[str]) -> Spec:
     """Return the spec with the variables and arguments that are never written to disk."""
     process = with_variables(spec.process, config)
     if extra_env:
@@ -383,7 +390,7 @@ def _as_executed(spec: Spec, config: pb.ContainerConfig, extra_env: Sequence[str
     return spec if process is spec.process else msgspec.structs.replace(spec, process=process)
 
 
-def _handed_over(spec: Spec, handover: Handover) -> dict[str, Mount]:
+def _daemon_mounts(spec: Spec, handover: Handover) -> dict[str, Mount]:
     """Return the mounts that the daemon creates, by their `Handover` names."""
     return {name: mount for at, mount in enumerate(spec.mounts) if (name := f"mounts[{at}]") in handover.names}
 

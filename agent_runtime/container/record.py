@@ -128,7 +128,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
 
     @property
     def last_run(self) -> PreviousRun | None:
-        """Return the `former` record that the next run will store. The container must not be running."""
+        """Return what the next run will store as its previous run. The container must not be running."""
         if self.outcome is None or (self.former is not None and self.process is None):
             return self.former
         return PreviousRun(self.started_at, self.outcome)

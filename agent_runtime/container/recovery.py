@@ -6,7 +6,8 @@
     the spawner still owns it                its exit is about to be reported: RUNNING
     process gone, no record                  its exit status is lost, or the host went down: LOST
 
-Call after the spawner's hello: by then every exit that it has reaped is on disk, and it will report the others.
+Call this after the spawner's `hello` message: by then it has written every past exit to disk, and it will report all
+later ones.
 """
 
 from collections.abc import Set
@@ -47,7 +48,8 @@ def classify(
     is_same_machine = stored.process.machine == machine
     if is_same_machine and (alive or owned):
         return RecoveredState.RUNNING, ""
-    # A node in a container may get its pid namespace's number again, but its init is then younger than the process.
+    # A node that runs in a container may get the same PID namespace number after a restart. In that case its init
+    # started later than the recorded process.
     if not is_same_machine or stored.process.process.start_ticks < init_start_ticks:
         return RecoveredState.LOST, "the machine went down while it was running"
     return RecoveredState.LOST, "its exit status was lost: it exited while the runtime and container monitor were down"

@@ -1,7 +1,7 @@
-"""Give a process its secret variables and expand `$(NAME)`, just before it is started. Blocking.
+"""Add secret variables to a process and expand `$(NAME)`, just before it is started. Blocking.
 
-The result goes only into the start program, which is in memory. The container's record and its config.json have the
-variables and arguments as they were written.
+The result goes only into the start program, which is in memory. The container's record and its config.json keep the
+original, unexpanded variables and arguments.
 """
 
 from msgspec.structs import replace

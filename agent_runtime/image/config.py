@@ -17,17 +17,19 @@ _OBJECTS = ("Volumes", "ExposedPorts", "Labels")
 _REMEDY = "Rebuild the image with a tool that follows the OCI image specification."
 
 
-def read_config(data: bytes, what: str) -> dict[str, Any]:
+def read_config(data: bytes, image_name: str) -> dict[str, Any]:
     """Validate and normalise the config of an image that is being added.
 
     Raises InvalidArgument if it is malformed, and FailedPrecondition if it is for another operating system.
     """
-    document = read_json(data, f"the config of {what}")
+    document = read_json(data, f"the config of {image_name}")
     for problem in _problems(document):
-        raise InvalidArgument(f"the config of {what} is malformed: {problem}", remedy=_REMEDY)
+        raise InvalidArgument(f"the config of {image_name} is malformed: {problem}", remedy=_REMEDY)
     system = document.get("os") or "linux"
     if system != "linux":
-        raise FailedPrecondition(f"{what} is built for {system}, but this node runs linux", remedy="Use a linux image.")
+        raise FailedPrecondition(
+            f"{image_name} is built for {system}, but this node runs linux", remedy="Use a linux image."
+        )
     return normalised(document)
 
 
@@ -74,7 +76,7 @@ _KINDS: tuple[tuple[tuple[str, ...], Callable[[object], bool], Callable[[], obje
     (_LISTS, _is_list, list),
     (_OBJECTS, _is_object, dict),
 )
-_TYPE_NAMES = {str: "a text", list: "a list of strings", dict: "an object"}
+_TYPE_NAMES = {str: "a string", list: "a list of strings", dict: "an object"}
 
 
 def _problems(document: Mapping[str, Any]) -> Iterator[str]:

@@ -87,14 +87,14 @@ async def receive_blob(digest: str, size: int, chunks: AsyncIterator[bytes], wri
         raise WrongDigest(f"blob digest mismatch: expected {digest}, got {actual} ({count} bytes)")
 
 
-def disk_error(error: OSError, what: str, directory: Path | None = None) -> ResourceExhausted | Internal:
-    """Convert an OSError from writing `what` into `directory`. A failed write does not name its file."""
+def disk_error(error: OSError, subject: str, directory: Path | None = None) -> ResourceExhausted | Internal:
+    """Convert an OSError from writing `subject` into `directory`. A failed write does not name its file."""
     failure: ResourceExhausted | Internal
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        where = f" on the disk of {directory}" if directory is not None else ""
-        failure = ResourceExhausted(f"no space left for {what}{where}", remedy=DISK_FULL_REMEDY)
+        location = f" on the disk of {directory}" if directory is not None else ""
+        failure = ResourceExhausted(f"no space left for {subject}{location}", remedy=DISK_FULL_REMEDY)
     else:
-        failure = Internal(f"{what} could not be written: {error}")
+        failure = Internal(f"{subject} could not be written: {error}")
     # Set this explicitly: a pull re-raises the error from a task group, which replaces its `__cause__`.
     failure.node_condition = node_condition_of(error)
     return failure

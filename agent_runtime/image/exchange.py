@@ -28,8 +28,9 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 
 SLACK_BYTES = 16 << 20
 _SIZE_FACTOR_MAX = 16
-"""A peer may send a layer in this many times its size in the manifest, plus SLACK_BYTES. The peer may send a plain or
-quickly compressed tar where the manifest's blob is xz.
+"""A layer from a peer may be this many times its size in the manifest, plus SLACK_BYTES.
+
+The peer may send a plain or lightly compressed tar even though the manifest's blob is compressed with xz.
 """
 _TRY_ANOTHER_SOURCE = "Nothing was stored. Try another node or the registry."
 _NO_RECIPE = "an earlier version unpacked it without the tar-split metadata needed to reassemble it"
@@ -234,31 +235,31 @@ class Exchange:
                 await run_to_completion(staged.erase, takes_long=True)
 
 
-def _verified_documents(received: pb.ImageDocuments, digest: str, what: str) -> ImageDocuments:
+def _verified_documents(received: pb.ImageDocuments, digest: str, image_name: str) -> ImageDocuments:
     """Verify the chain of digests from `digest` through indexes, manifest and config, and return the documents."""
     nested: tuple[bytes, ...] = ()
     if received.index:
-        _check(received.index, digest, f"the index of {what}")
+        _check(received.index, digest, f"the index of {image_name}")
         indexes = {digest_of(item): item for item in (received.index, *received.nested_indexes)}
-        *visited, digest = follow_indexes(digest, indexes, what)
+        *visited, digest = follow_indexes(digest, indexes, image_name)
         if digest_of(received.manifest) != digest:
-            raise NotFound(f"the source node has {what} for another platform", remedy=_TRY_ANOTHER_SOURCE)
+            raise NotFound(f"the source node has {image_name} for another platform", remedy=_TRY_ANOTHER_SOURCE)
         nested = tuple(indexes[item] for item in visited[1:])
-    _check(received.manifest, digest, f"the manifest of {what}")
-    manifest = read_manifest(received.manifest, what)
-    _check(received.config, manifest.config.digest, f"the config of {what}")
-    stack = diff_ids(read_config(received.config, what), what)
+    _check(received.manifest, digest, f"the manifest of {image_name}")
+    manifest = read_manifest(received.manifest, image_name)
+    _check(received.config, manifest.config.digest, f"the config of {image_name}")
+    stack = diff_ids(read_config(received.config, image_name), image_name)
     if len(stack) != len(manifest.layers):
         raise InvalidArgument(
-            f"the config of {what} lists {len(stack)} layers, but its manifest lists {len(manifest.layers)}"
+            f"the config of {image_name} lists {len(stack)} layers, but its manifest lists {len(manifest.layers)}"
         )
     return ImageDocuments(received.index, received.manifest, received.config, tuple(stack), nested)
 
 
-def _check(data: bytes, digest: str, what: str) -> None:
+def _check(data: bytes, digest: str, subject: str) -> None:
     if digest_of(data) != digest:
         raise WrongDigest(
-            f"digest mismatch for {what}: expected {digest}, got {digest_of(data)}", remedy=_TRY_ANOTHER_SOURCE
+            f"digest mismatch for {subject}: expected {digest}, got {digest_of(data)}", remedy=_TRY_ANOTHER_SOURCE
         )
 
 

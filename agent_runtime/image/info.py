@@ -15,12 +15,14 @@ log = get_logger(__name__)
 
 @dataclass(frozen=True)
 class ImageInfo:
-    """Immutable metadata of an image. A node that is never pruned has a few thousand, so it is read once and cached;
-    later disk corruption then does not affect it.
+    """Immutable metadata of an image.
+
+    It is read once and cached, because a node that is never pruned can have thousands of images. Later disk corruption
+    therefore does not affect it.
     """
 
     listed: pb.Image
-    """The image as it is listed, but without its current names."""
+    """The image's entry in an image list, without its current names."""
     chains: tuple[str, ...]
     diff_ids: tuple[str, ...]
     blobs: tuple[str, ...]

@@ -26,7 +26,7 @@ class ImageOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
     is_copy: bool = False
     """The image was fetched for a task, and has not been pulled, loaded, built or tagged here since."""
     nested_indexes: tuple[str, ...] = ()
-    """Digests of the indexes that were read on the way from those in `digests` to the manifest. Kept as blobs."""
+    """Digests of the intermediate indexes between those in `digests` and the manifest. They are kept as blobs."""
 
     @property
     def indexes(self) -> set[str]:

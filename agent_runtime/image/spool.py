@@ -18,7 +18,7 @@ from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.proto.errors import OutOfSequence
 
 SEGMENT_BYTES = 2 << 20
-"""Separate files rather than holes in one file: not every file system has holes, and some flush a range to punch it."""
+"""Segments are separate files, because some file systems cannot punch holes and others flush the range first."""
 CHUNK_BYTES = 1 << 20
 KEEPALIVE_SECONDS = 1.0
 

@@ -1,8 +1,8 @@
 """The node's image store: pull, load, list, push and remove. This is the interface that `container` uses.
 
 An image's id is the digest of its config; names point to manifests (`references.py`). A pull or load writes blobs and
-layers first and the name last. If it is killed at any point, it leaves at most unreferenced blobs and layers, which the
-next removal collects, as does the next addition that finds the disk full.
+layers first and the name last. If it is killed at any point, it leaves at most unreferenced blobs and layers. Those are
+garbage-collected at the next removal, or when a later pull or load finds the disk full.
 """
 
 import asyncio
@@ -142,11 +142,12 @@ class ImageStore:
         login: pb.RegistryLogin | None = None,
         platform: str = "",
     ) -> LocalImage:
-        """Make an image present and return it. With `with_recipes`, fetch it again if only its recipes are missing,
-        which are not needed to run it.
+        """Pull an image if necessary, and return it.
 
-        A tag is always resolved at the registry; a local image that is pinned by digest needs no registry. Raises
-        InvalidReference, NotFound, PermissionDenied, Unavailable, WrongDigest, ResourceExhausted, BadLayer.
+        If `with_recipes` is true, a local image is fetched again if it lacks its recipes (tar-split metadata), which
+        are not needed just to run it. A tag is always resolved at the registry; a local image that is pinned by digest
+        needs no registry. Raises InvalidReference, NotFound, PermissionDenied, Unavailable, WrongDigest,
+        ResourceExhausted, BadLayer.
         """
         ref = parse_reference(reference)
         with self._pull_progress.subscribe(str(ref), progress) as publish:
@@ -162,7 +163,7 @@ class ImageStore:
         platform: str,
     ) -> LocalImage:
         for_a_task = bool(ref.digest) and not with_recipes
-        async with self._addition(), self._pull_locks[str(ref)]:
+        async with self._adding_image(), self._pull_locks[str(ref)]:
             digest = self._references.get(str(ref)) if ref.digest and not platform else None
             if digest is not None and not self._is_present(digest, with_recipes):
                 digest = None
@@ -181,7 +182,9 @@ class ImageStore:
                 pulled = await self._read_remote(ref, pull, login, report_status)
                 digest = pulled.digest
                 self._references.point([str(ref)], digest, for_a_task=for_a_task)
-                self._references.origins.add(digest, f"{ref.name}@{pulled.named}", nested_indexes=pulled.nested_indexes)
+                self._references.origins.add(
+                    digest, f"{ref.name}@{pulled.resolved_digest}", nested_indexes=pulled.nested_indexes
+                )
             return self._catalogue.image(digest)
 
     async def fetch(self, reference: str, progress: Progress, login: pb.RegistryLogin, platform: str) -> LocalImage:
@@ -190,7 +193,7 @@ class ImageStore:
         """
         ref = parse_reference(reference)
         pull = partial(self._puller.pull, ref=ref, progress=progress, with_recipes=True, platform=platform)
-        async with self._addition():
+        async with self._adding_image():
             return self._catalogue.image((await self._read_remote(ref, pull, login)).digest)
 
     def _is_present(self, digest: str, with_recipes: bool) -> bool:
@@ -268,7 +271,7 @@ class ImageStore:
         Raises InvalidArgument, BadLayer, WrongDigest, ResourceExhausted; images before the faulty one are kept.
         """
         loaded = []
-        async with self._addition(), archive.unpacked(chunks, self._directory) as directory:
+        async with self._adding_image(), archive.unpacked(chunks, self._directory) as directory:
             for saved in await run_to_completion(partial(archive.images, directory)):
                 digest = await run_to_completion(
                     partial(archive.import_saved_image, saved, self._content, self._layers)
@@ -341,7 +344,7 @@ class ImageStore:
         self._references.point([name], digest)
 
     @asynccontextmanager
-    async def _addition(self) -> AsyncIterator[None]:
+    async def _adding_image(self) -> AsyncIterator[None]:
         """Protect content that has no name yet from garbage collection."""
         async with self._gc_paused():
             try:
@@ -439,9 +442,9 @@ class ImageStore:
             if self._gc_pauses or not self._has_garbage:
                 return
             self._has_garbage = False
-            await run_to_completion(partial(self._delete_all_but, *self._needed()), takes_long=True)
+            await run_to_completion(partial(self._delete_all_but, *self._referenced_content()), takes_long=True)
 
-    def _needed(self) -> tuple[set[str], set[str], set[str]]:
+    def _referenced_content(self) -> tuple[set[str], set[str], set[str]]:
         """Return the blobs, layers and recipes that images and containers need."""
         blobs: set[str] = set()
         recipes: set[str] = set()

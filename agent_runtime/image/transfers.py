@@ -41,7 +41,8 @@ def must_wait(source: str, other: TransferState, now: float) -> bool:
     if other.is_unpacking or source == other.source != PEERS:
         return True
     if not other.received_bytes:
-        # Each image has its own tree of sources, so the node that sends nothing may be waiting for this one.
+        # Each image spreads through its own tree of peers, so a peer that has sent nothing may be waiting for this
+        # node.
         return now - other.window_at < FIRST_BYTE_SECONDS
     # The worker replaces slow peers itself. A slow registry must delay only the pulls that depend on it.
     return source == other.source or now - other.window_at < WINDOW_SECONDS

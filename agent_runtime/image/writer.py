@@ -1,7 +1,7 @@
-"""The store's interface for creating images: protect layers from garbage collection meanwhile, then name the result.
+"""The store's interface for creating images: protect new layers from garbage collection, then name the result.
 
-An image exists once its name is written, after its layers and documents. If its creator is killed before that, the next
-garbage collection removes what it left.
+An image exists once its name is written, which happens after its layers, config and manifest. If the daemon is killed
+before that, the next garbage collection removes the leftovers.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence

@@ -19,11 +19,13 @@ else:
     HAS_NATIVE = True
 
 Call = tuple[int | bytes, ...]
-"""Number, smallest result that is a success, tolerated errno (0: none), arguments."""
+"""The call's number, the smallest result that counts as success, a tolerated errno (0 for none), then its arguments."""
 
 _FIRST_RESULT = 1 << 62
 """Argument values from this one up refer to the result of an earlier call."""
-_OPENING = frozenset(n.SYS[name] for name in ("openat", "openat2", "open_tree", "fsopen", "fsmount", "memfd_create"))
+_CALLS_THAT_OPEN = frozenset(
+    n.SYS[name] for name in ("openat", "openat2", "open_tree", "fsopen", "fsmount", "memfd_create")
+)
 _OPENAT, _WRITE, _CLOSE = n.SYS["openat"], n.SYS["write"], n.SYS["close"]
 
 
@@ -46,15 +48,15 @@ class SyscallBatch:
         self._calls.append((_CLOSE, 0, tolerated, descriptor))
 
     def write_file(
-        self, directory: int, name: bytes, *words: bytes, flags: int = 0, mode: int = 0, optional: bool = False
+        self, directory: int, name: bytes, *values: bytes, flags: int = 0, mode: int = 0, optional: bool = False
     ) -> None:
-        """Write to a file in the directory `directory`, one write per word; an `optional` file may be missing."""
+        """Write to a file in `directory`, with one write call per value. If `optional`, the file may be missing."""
         calls = self._calls
         file = _FIRST_RESULT + len(calls)
         missing, unopened = (errno.ENOENT, errno.EBADF) if optional else (0, 0)
         calls.append((_OPENAT, 0, missing, directory, name, os.O_WRONLY | os.O_CLOEXEC | flags, mode))
-        for word in words:
-            calls.append((_WRITE, len(word), unopened, file, word, len(word)))
+        for value in values:
+            calls.append((_WRITE, len(value), unopened, file, value, len(value)))
         calls.append((_CLOSE, 0, unopened, file))
 
     def make(self, *, native: bool = HAS_NATIVE) -> "BatchResults":
@@ -76,7 +78,7 @@ class SyscallBatch:
         return [
             result
             for index, (call, result) in enumerate(zip(executed, results, strict=True))
-            if call[0] in _OPENING and result >= 0 and _FIRST_RESULT + index not in closed
+            if call[0] in _CALLS_THAT_OPEN and result >= 0 and _FIRST_RESULT + index not in closed
         ]
 
     def _path_of(self, index: int) -> list[str]:

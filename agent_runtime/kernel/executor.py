@@ -49,7 +49,9 @@ _syscall.argtypes = [ctypes.c_long] * 7
 
 
 _Call = tuple[int, int, int, list[int], tuple[tuple[int, int], ...], dict[int, int], int]
-"""number, save slot, skip, arguments, (position, slot) of arguments that are slots, {errno: skip}, least result"""
+"""The call's number, the slot for its result, how many calls to skip on success, its arguments, the (position, slot) of
+arguments that are slots, how many calls to skip for each tolerated errno, and the smallest successful result.
+"""
 
 
 class LoadedProgram:
@@ -94,8 +96,10 @@ def _decode(fields: tuple[Any, ...], base: int) -> _Call:
 
 
 class Child(NamedTuple):
-    """A clone that waits at its gate: write one byte to `gate` to release it, or close it to make it exit. `report` is
-    a socket, so that several readers can peek at it.
+    """A cloned child that blocks on its start barrier.
+
+    `gate` is the write end of the barrier's pipe: write one byte to release the child, or close it to make the child
+    exit. `report` is a socket, so that several readers can peek at it.
     """
 
     pid: int
@@ -115,26 +119,27 @@ def clone(
     others_from: int = 0,
     opens_gate: bool = False,
 ) -> Child:
-    """Clone a child that runs an encoded program once its gate is opened; `descriptors` fill the first slots.
+    """Clone a child that runs an encoded program once its start barrier is released. `descriptors` fill the first
+    slots.
 
     `into_cgroup` is a descriptor of the cgroup v2 directory to clone into. Joining a cgroup afterwards takes a global
     lock that has to wait for all CPUs, about 10 ms.
 
-    `beside` is a pidfd or a PID namespace: the child is cloned into that PID namespace, which it could not join later.
+    `beside` is a pidfd or a namespace descriptor. The child is cloned into that PID namespace, which it could not join
+    later. Set `last` if the caller will clone nothing else; its own PID namespace for children is then not restored,
+    which it may lack the permission to do.
 
-    `last`: this is our last clone, and we may lack the permission to restore our own PID namespace for children.
+    `shares_memory` lets the child run in our memory until execve, if the executor supports that. It must be false for a
+    child that waits or outlives us.
 
-    `shares_memory` lets the child run in our memory until execve, if the executor supports that. Not for a child that
-    waits or outlives us.
+    If `others_from` is not 0, the C executor does not copy descriptors with this number or higher to the child. This
+    applies only to a child that neither shares memory nor joins a PID namespace.
 
-    `others_from`: the C executor does not copy descriptors from this number on to a child that neither shares memory
-    nor uses `beside`. 0: copy all.
+    If `opens_gate` is true, the barrier is released at once. Use it only for a program that waits on the barrier again
+    before it executes anything.
 
-    `opens_gate`: the child begins at once. Only for a program that pauses at the gate again before it executes
-    anything.
-
-    `report` yields EOF when the child has reached execve, or a `FAILURE` record. Raises OSError, and ValueError for a
-    program of another version.
+    The child's `report` socket yields EOF when it has reached execve, or a `FAILURE` record. Raises OSError, and
+    ValueError for a program of another version.
     """
     clone_child = partial(_clone, program, descriptors, into_cgroup, native=native, opens_gate=opens_gate)
     if beside is None:
@@ -215,7 +220,7 @@ def _clone_in_python(
     clone_errno = ctypes.get_errno()
     if pid == 0:
         _syscall(n.SYS["close"], gate_write, 0, 0, 0, 0, 0)
-        # The gate opens once the parent has recorded our PID. EOF: the parent died, and no record of us exists.
+        # The parent releases the barrier once it has recorded our PID. EOF means that it died before doing so.
         if _syscall(n.SYS["read"], gate_read, gate_address, 1, 0, 0, 0) != 1:
             _syscall(n.SYS["exit_group"], 125, 0, 0, 0, 0, 0)
         index, errno = _run(program.calls, slots)

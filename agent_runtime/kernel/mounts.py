@@ -15,7 +15,7 @@ from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.process import kernel_version
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unmount
 
-_SELF_CONTAINED_UPPER = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b"index", "off"))
+_DISABLED_OVERLAY_FEATURES = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b"index", "off"))
 """With these on, a renamed directory or a `chmod` leaves entries without content in the upper directory, which then
 cannot be used as a layer.
 """
@@ -48,7 +48,7 @@ def _overlay_detached(lower: Sequence[Path | str], upper: Path | str, work: Path
     _clear_volatile_mark(calls, work)
     context = calls.call("fsopen", b"overlay\0", n.FSOPEN_CLOEXEC)
     settings = [*((b"lowerdir+", layer) for layer in reversed(lower)), (b"upperdir", upper), (b"workdir", work)]
-    for key, value in (*settings, *_SELF_CONTAINED_UPPER):
+    for key, value in (*settings, *_DISABLED_OVERLAY_FEATURES):
         calls.call("fsconfig", context, n.FSCONFIG_SET_STRING, key, os.fsencode(value), 0)
     if not lasts:
         calls.call("fsconfig", context, n.FSCONFIG_SET_FLAG, b"volatile", 0, 0)
@@ -97,7 +97,7 @@ def _overlay_legacy(
         at.mkdir(exist_ok=True)
         names = [f"/proc/self/fd/{descriptor}" for descriptor in descriptors]
         options = f"lowerdir={':'.join(names[:-2])},upperdir={names[-2]},workdir={names[-1]}"
-        options += "".join(f",{key.decode()}={value}" for key, value in _SELF_CONTAINED_UPPER)
+        options += "".join(f",{key.decode()}={value}" for key, value in _DISABLED_OVERLAY_FEATURES)
         mount("overlay", at, "overlay", 0, options if lasts else f"{options},volatile")
     finally:
         for descriptor in descriptors:

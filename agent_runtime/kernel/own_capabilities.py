@@ -7,10 +7,10 @@ from pyswarm.agent_runtime.kernel import capabilities
 _IDENTITY_MAP = ["0", "0", "4294967295"]
 
 
-def own_capabilities(which: str) -> frozenset[str]:
+def own_capabilities(set_name: str) -> frozenset[str]:
     """Return the names in one of our sets: `CapEff`, `CapPrm`, `CapBnd`, as /proc/self/status calls them."""
     status = dict(line.split(":\t", 1) for line in Path("/proc/self/status").read_text().splitlines() if ":\t" in line)
-    return capabilities.from_mask(int(status[which], 16))
+    return capabilities.from_mask(int(status[set_name], 16))
 
 
 def in_user_namespace() -> bool:

@@ -21,8 +21,10 @@ _CONSOLE_MAJOR = 4
 
 @dataclass(frozen=True)
 class ProcessInfo:
-    """`started_at`: seconds since the epoch; `cpu_seconds`: user and system; `terminal`: "?" for none; `state`: as ps
-    has it, such as "Ss+"."""
+    """One process. `started_at` is in seconds since the epoch, and `cpu_seconds` is user plus system time.
+
+    `terminal` is "?" if there is none, and `state` is in the format of ps, such as "Ss+".
+    """
 
     pid: int
     parent_pid: int

@@ -42,7 +42,7 @@ REPORT_SLOT = Slot(REPORT_INDEX)
 """Holds the pipe on which a failure is reported; a program may move it."""
 
 GATE_SLOT = Slot(GATE_INDEX)
-"""Holds the pipe through which the parent releases the child; EOF means that it never will."""
+"""Holds the start barrier's pipe, through which the parent releases the child. EOF means that it never will."""
 
 Argument = int | Data | Slot
 

@@ -5,14 +5,13 @@ encoding suits an interpreter without memory management (ctypes or C): fixed-siz
 relocation table for the pointers inside that block.
 
     header   u32 magic, version, operation count, pointer count, data length, slot count, clone flags
-    op       i32 nr, u16 save slot, u16 skip when it succeeds, 6 x u8 kind, u16 least: a smaller result is a failure,
-             EPIPE; 6 x i64 argument, 3 x (u16 errno, u16 skip): an errno that is expected, and how many operations
-             to skip then
+    op       i32 nr, u16 save slot, u16 skip when it succeeds, 6 x u8 kind, u16 minimum result (a smaller one
+             fails with EPIPE), 6 x i64 argument, 3 x (u16 tolerated errno, u16 operations to skip after that errno)
     pointer  u32 offset of the pointer in the data, u32 offset that it points to
 
-Descriptors are stored in slots: those passed by the daemon from 0 on, those that operations save from
-`FIRST_SAVED_SLOT` on. The two slots before that hold the gate, for a child that waits there a second time, and the pipe
-on which the child reports a failure.
+Descriptors are stored in numbered slots. Those passed by the daemon start at 0, and those that operations save start at
+`FIRST_SAVED_SLOT`. The two slots before that hold the start barrier's pipe (the gate), for a child that waits on it a
+second time, and the pipe on which the child reports a failure.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Run a short helper program to its end. It is started with posix_spawn, because the daemon must not fork."""
+"""Run a short-lived helper program to completion, using posix_spawn because the daemon must not fork."""
 
 import os
 import select
@@ -17,7 +17,7 @@ def run_program(
         streams = [(os.POSIX_SPAWN_DUP2, file.fileno(), number) for number, file in enumerate((source, output, output))]
         pid = os.posix_spawn(path, [path, *arguments], {}, file_actions=streams)
         try:
-            has_ended = _ends_within(pid, timeout_seconds)
+            has_ended = _wait_for_exit(pid, timeout_seconds)
         finally:
             os.kill(pid, signal.SIGKILL)  # a no-op once it has exited; the pid cannot be reused before it is reaped
             status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
@@ -29,7 +29,7 @@ def run_program(
         return " ".join(message.split()) or f"exit status {status}"
 
 
-def _ends_within(pid: int, seconds: float | None) -> bool:
+def _wait_for_exit(pid: int, seconds: float | None) -> bool:
     pidfd = os.pidfd_open(pid)
     try:
         poll = select.poll()

@@ -23,13 +23,13 @@ def read(path: os.PathLike[str] | str | bytes) -> bytes:
 
 
 def write_new(path: os.PathLike[str] | str, content: bytes, *, mode: int = 0o644) -> None:
-    """Write a whole file, making it or replacing what was in it. Raises OSError."""
+    """Create or overwrite a file. Raises OSError."""
     _write(path, [content], os.O_CREAT | os.O_TRUNC, mode)
 
 
-def write_kernel_file(path: os.PathLike[str] | str, *words: bytes) -> None:
-    """Write to an existing kernel file (cgroupfs, procfs), with one write per word. Raises OSError."""
-    _write(path, words, 0, 0)
+def write_kernel_file(path: os.PathLike[str] | str, *values: bytes) -> None:
+    """Write to an existing kernel file (cgroupfs, procfs), with one write per value. Raises OSError."""
+    _write(path, values, 0, 0)
 
 
 def _write(path: os.PathLike[str] | str, chunks: "tuple[bytes, ...] | list[bytes]", flags: int, mode: int) -> None:

@@ -55,7 +55,7 @@ class Manager:
         self._parser = jeepney.Parser()
         self._serial = 0
         self._signals: list[tuple[Any, ...]] = []
-        path = _users_bus() if of_user else _SYSTEM_BUS
+        path = _user_bus_path() if of_user else _SYSTEM_BUS
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.settimeout(_TIMEOUT_SECONDS)
         try:
@@ -159,7 +159,7 @@ class Manager:
         return None
 
 
-def _users_bus() -> str:
+def _user_bus_path() -> str:
     """Return the socket of the bus on which the user's own systemd listens."""
     for address in os.environ.get("DBUS_SESSION_BUS_ADDRESS", "").split(";"):
         if address.startswith("unix:path="):

@@ -264,9 +264,9 @@ def a_child_can_be_born_in_namespaces_of_its_own_or_among_those_of_another() -> 
     w = Writer()
     reader, writer = os.pipe2(os.O_CLOEXEC)
     w.call("dup3", Slot(0), 1, 0, label="stdout")
-    beside = clone(shell(w, "echo $$"), writer, beside=pidfd)
-    assert let_go(beside) == b""
-    assert ended(beside) == 0
+    joined = clone(shell(w, "echo $$"), writer, beside=pidfd)
+    assert let_go(joined) == b""
+    assert ended(joined) == 0
     assert 2 <= int(os.read(reader, 100)) < 10
     os.kill(first.pid, signal.SIGKILL)
     assert ended(first) == -9

@@ -34,7 +34,9 @@ _ENVIRONMENT = {
     "GIT_SSH_COMMAND": f"ssh -o BatchMode=yes -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile={_HOME}/hosts"
     " -o ConnectTimeout=120 -o ServerAliveInterval=40",
 }  # fmt: skip
-_REMEDY = "Try `git ls-remote ADDRESS` on this node. A private one needs --ssh default, or --secret id=GIT_AUTH_TOKEN."
+_REMEDY = (
+    "Try `git ls-remote ADDRESS` on this node. A private repository needs --ssh default or --secret id=GIT_AUTH_TOKEN."
+)
 
 
 class Git:
@@ -67,7 +69,7 @@ class Git:
         raise NotFound(f"ref {ref} not found in {self._remote}", remedy="Use a branch, a tag or a full commit hash.")
 
     async def check_out(self, commit: str, *, keeps_git: bool) -> Path:
-        """Return a directory in the home with the files of a commit and of its submodules. Raises Unavailable."""
+        """Check out a commit and its submodules under `home`, and return the directory. Raises Unavailable."""
         in_checkout, files = ("-C", f"{_HOME}/files"), self._home / "files"
         await self._run("init", "-q", in_checkout[1])
         await self._run(*in_checkout, "remote", "add", "--", "origin", self._remote)

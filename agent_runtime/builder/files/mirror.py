@@ -74,7 +74,10 @@ async def _sync(directory: Path, entries: list[_Entry], request: ClientRequest) 
 
 
 def _update_tree(index: Path, files: Path, entries: Sequence[_Entry]) -> list[int] | None:
-    """Remove outdated entries and create missing ones, empty. Return the new ones' indexes, or None if up to date."""
+    """Remove outdated entries and create the missing ones as empty files.
+
+    Return the indexes of the created entries, or None if the tree was already up to date.
+    """
     previous = _read_index(index)
     if previous == entries:
         return None
@@ -95,8 +98,8 @@ def _update_tree(index: Path, files: Path, entries: Sequence[_Entry]) -> list[in
                 (os.rmdir if stat.S_ISDIR(old.mode) else os.unlink)(old.path, dir_fd=root)
         missing = [
             position
-            for position, each in enumerate(entries)
-            if each.path not in unchanged and stat.S_IFMT(each.mode) in _KINDS
+            for position, candidate in enumerate(entries)
+            if candidate.path not in unchanged and stat.S_IFMT(candidate.mode) in _KINDS
         ]
         for entry in (entries[position] for position in missing):
             if stat.S_ISDIR(entry.mode):

@@ -21,7 +21,7 @@ from pyswarm.common.dockerfile.image_config import clean_path
 from pyswarm.common.dockerfile.patterns import Patterns, has_wildcard, matches, walk
 from pyswarm.proto.errors import NotFound
 
-_DIGEST = "trusted.pyswarm.digest"
+_DIGEST_XATTR = "trusted.pyswarm.digest"
 _MISSING_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
@@ -135,7 +135,7 @@ def _matches(root: int, pattern: str, *, any_depth: bool) -> Iterator[str]:
 
 
 def digest_of(selections: Sequence[Selection], *, remembers: bool = False) -> str:
-    """Return a digest of names, kinds, modes, owners, links, attributes and contents; not of times."""
+    """Return a digest of names, kinds, modes, owners, links, attributes and contents. Timestamps are left out."""
     hasher = hashlib.sha256()
     first_names: dict[tuple[int, int], str] = {}
     for root, items, is_file in selections:
@@ -160,11 +160,11 @@ def _file_fingerprint(root: int, path: str, status: os.stat_result, remembers: b
         attributes = [(name, os.getxattr(file, name)) for name in sorted(filter(is_kept_attribute, names))]
         if stat.S_ISDIR(status.st_mode):
             return attributes
-        if remembers and _DIGEST in names:
-            return attributes, os.getxattr(file, _DIGEST)
+        if remembers and _DIGEST_XATTR in names:
+            return attributes, os.getxattr(file, _DIGEST_XATTR)
         with open(file, "rb", buffering=0, closefd=False) as stream:
             content = hashlib.file_digest(stream, "sha256").digest()
         if remembers:
             with suppress(OSError):  # if there is no space for the attribute, the file is read again next time
-                os.setxattr(file, _DIGEST, content)
+                os.setxattr(file, _DIGEST_XATTR, content)
         return attributes, content

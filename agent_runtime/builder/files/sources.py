@@ -1,6 +1,7 @@
 """Sources of one build's files: contexts of any kind, HTTP and git. All stay available until the build ends.
 
-An image's last tar context stays unpacked, since it is often sent again. The functions that unpack archives block.
+The most recent tar context for each image name is cached in unpacked form, because clients often send the same archive
+again. The functions that unpack archives are blocking.
 """
 
 import hashlib
@@ -111,13 +112,13 @@ class Sources:
 
     async def _filtered(self, name: str) -> Tree:
         directory = await self._fetched(name)
-        specific = None if name else _read(directory, f"{self._request.dockerfile or 'Dockerfile'}.dockerignore")
+        own_ignore_file = None if name else _read(directory, f"{self._request.dockerfile or 'Dockerfile'}.dockerignore")
         patterns = ignore_patterns(
-            os.fsdecode((_read(directory, ".dockerignore") or b"") if specific is None else specific)
+            os.fsdecode((_read(directory, ".dockerignore") or b"") if own_ignore_file is None else own_ignore_file)
         )
         if patterns:
-            whole, directory = directory, self.new_path()
-            await run_to_completion(partial(link_tree, str(whole), directory, without=patterns), takes_long=True)
+            unfiltered, directory = directory, self.new_path()
+            await run_to_completion(partial(link_tree, str(unfiltered), directory, without=patterns), takes_long=True)
         identity = self._identities.get(name)
         return Tree([str(directory)], ascii((identity, patterns)) if identity else "")
 
@@ -248,7 +249,10 @@ def sha256_of(file: Path) -> str:
 
 
 def unpack_once(file: Path, cache: Path, staging: Path, fallback_name: str) -> str:
-    """Unpack into `cache/files`, via the empty directory `staging`, unless up to date. Return the identity."""
+    """Unpack an archive into `cache/files` unless it is already there, and return a string that identifies it.
+
+    `staging` is an empty directory that is filled first and then renamed.
+    """
     identity, marker = f"{sha256_of(file)} {fallback_name}", cache / "unpacked"
     # The files are not fsynced, so the marker is only valid until the next reboot.
     marker_content = os.fsencode(f"{machine_identity()} {identity}")

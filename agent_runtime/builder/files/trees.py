@@ -27,9 +27,9 @@ DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 class Tree(NamedTuple):
     """Files that do not change while a build reads them. `layers` are directories, the lowest first.
 
-    `identity` is equal for equal files, where that is known without reading them. With `remembers`, digests may be
-    cached in extended attributes, because only the builder can have set those. With `is_overlay`, the directories are
-    image layers and may contain whiteouts.
+    `identity`, if not empty, identifies the contents without reading them. If `remembers` is true, digests may be
+    cached in extended attributes, because only the builder can have set those. If `is_overlay` is true, the directories
+    are image layers and may contain whiteouts.
     """
 
     layers: Sequence[str]
@@ -112,7 +112,10 @@ def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None
 
 
 def chown_to_root(directory: Path, *, evens_modes: bool = False) -> None:
-    """Make root own a whole tree. With `evens_modes`, modes become 0644 or 0755 by the owner's x bit, as in git."""
+    """Chown a whole tree to root.
+
+    If `evens_modes` is true, each mode becomes 0644 or 0755, depending on the owner's execute bit, as in git.
+    """
     for path, directories, files, parent in os.fwalk(directory):
         for name in (*directories, *files, *["."] * (path == str(directory))):
             status = os.lstat(name, dir_fd=parent)

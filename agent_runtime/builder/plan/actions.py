@@ -85,9 +85,9 @@ def _command(instruction: Instruction, settings: ImageConfigBuilder) -> tuple[tu
     return (*settings.shell, path), (path, heredocs[0].text)
 
 
-def _mounted(mount: RunMount, agents: int, instruction: Instruction, scope: Scope) -> Mounted:
+def _mounted(mount: RunMount, agent_index: int, instruction: Instruction, scope: Scope) -> Mounted:
     error, options = instruction.place.error, scope.options
-    target = mount.target or (f"/run/buildkit/ssh_agent.{agents}" if mount.kind == "ssh" else "")
+    target = mount.target or (f"/run/buildkit/ssh_agent.{agent_index}" if mount.kind == "ssh" else "")
     target = target and clean_path(target, scope.settings.directory)
     if target == "/" or is_reserved_target(target, is_bind=False):
         raise error(f"invalid mount target {target!r}", "Mount it elsewhere, or set a WORKDIR first.", "--mount")

@@ -1,4 +1,4 @@
-"""Pass git its credentials for one server in environment variables, to keep them out of files, argv and messages."""
+"""Pass credentials to git in environment variables, so that they never appear in files, argv or messages."""
 
 from urllib.parse import unquote
 
@@ -36,8 +36,8 @@ def of_secret(remote: str, name: str, value: bytes) -> dict[str, str]:
     return _settings({f"{scope}.extraHeader": f"Authorization: {text}", f"{scope}.followRedirects": "false"})
 
 
-def _with_password(remote: str, user: str, password: str, what: str) -> dict[str, str]:
-    _check_printable(user + password, what)
+def _with_password(remote: str, user: str, password: str, source: str) -> dict[str, str]:
+    _check_printable(user + password, source)
     helper = _settings({f"credential.{_server(remote)}.helper": _HELPER})
     return helper | {"LOGIN_USER": user, "LOGIN_PASSWORD": password}
 
@@ -49,9 +49,9 @@ def _settings(settings: dict[str, str]) -> dict[str, str]:
     return env
 
 
-def _check_printable(text: str, what: str) -> None:
+def _check_printable(text: str, source: str) -> None:
     if not text.isprintable():
-        raise InvalidArgument(f"{what} must be a single line of text", remedy="Pass only the token or password.")
+        raise InvalidArgument(f"{source} must be a single line of text", remedy="Pass only the token or password.")
 
 
 def _server(remote: str) -> str:

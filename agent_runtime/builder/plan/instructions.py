@@ -15,22 +15,22 @@ _STEPS_PER_PATTERN_CHARACTER = 4
 
 
 def steps_of(
-    instructions: Iterable[Instruction], scope: Scope, declared: dict[str, str], outer: Mapping[str, str]
+    instructions: Iterable[Instruction], scope: Scope, declared: dict[str, str], global_args: Mapping[str, str]
 ) -> Iterator[Step]:
-    """Yield a step for each instruction, changing the scope's settings and the `declared` arguments on the way.
+    """Yield a step for each instruction, updating the scope's settings and the `declared` arguments as it goes.
 
-    `outer`: the arguments from before the first FROM. Raises InvalidDockerfile.
+    `global_args` are the arguments declared before the first FROM. Raises InvalidDockerfile.
     """
     for instruction in instructions:
         try:
-            yield _step(instruction, scope, declared, outer)
+            yield _step(instruction, scope, declared, global_args)
         except InvalidDockerfile:
             raise
         except InvalidArgument as error:
             raise instruction.place.error(error.message, error.remedy) from error
 
 
-def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], outer: Mapping[str, str]) -> Step:
+def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], global_args: Mapping[str, str]) -> Step:
     keyword, place, settings = instruction.keyword, instruction.place, scope.settings
     text = without_login(instruction.written)
     # Each mount is resolved in the working directory, and compared with the mounts before it.
@@ -53,7 +53,7 @@ def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], oute
         words = (keyword, *["--parents"] * copy.keeps_parents, *flags, *sources, destination, "# buildkit")
         return Step(text, place, " ".join(words), copy, text)
     if keyword == "ARG":
-        return Step(text, place, arguments.declare(instruction, settings, declared, outer, scope.options))
+        return Step(text, place, arguments.declare(instruction, settings, declared, global_args, scope.options))
     if keyword in ("MAINTAINER", "FROM"):
         return Step(text, place, f"{keyword} {instruction.values[0]}")
     history = settings.apply(instruction)

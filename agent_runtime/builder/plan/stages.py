@@ -57,7 +57,7 @@ def plan(dockerfile: Dockerfile, options: Options, bases: BaseConfigs) -> Plan |
     except BudgetExceeded:
         raise
     except InvalidDockerfile:
-        # The error may go away once the variables of a base image that is not known yet are available.
+        # The error may be caused by a variable that comes from a base image which has not been pulled yet.
         if not planner.missing_images:
             raise
     if planner.missing_images:
@@ -66,9 +66,9 @@ def plan(dockerfile: Dockerfile, options: Options, bases: BaseConfigs) -> Plan |
     if options.labels:
         config = {**document["config"], "Labels": {**document["config"].get("Labels", {}), **options.labels}}
         stages[target] = replace(stages[target], document={**document, "config": config})
-    epoch = arguments.epoch(planner.outer | dict(options.arguments))
+    epoch = arguments.epoch(planner.global_args | dict(options.arguments))
     unused = arguments.unused(dockerfile, options, planner.argument_names())
-    return Plan(stages, _needed(stages), arguments.proxies(options), epoch, dockerfile.warnings, unused)
+    return Plan(stages, _needed_patterns(stages), arguments.proxies(options), epoch, dockerfile.warnings, unused)
 
 
 def _target(dockerfile: Dockerfile, options: Options) -> int:
@@ -76,7 +76,7 @@ def _target(dockerfile: Dockerfile, options: Options) -> int:
     for name in filter(None, (options.target, *options.no_cache_stages)):
         if name.lower() not in names:
             available = ", ".join(filter(None, names))
-            remedy = f"There are: {available}." if available else "The Dockerfile has no named stages."
+            remedy = f"Available stages: {available}." if available else "The Dockerfile has no named stages."
             if similar := get_close_matches(name.lower()[:100], names, n=1):
                 remedy = f"Did you mean {similar[0]}?"
             raise InvalidArgument(f'target stage "{name}" could not be found', remedy=remedy)
@@ -97,13 +97,13 @@ class _Planner:
         self._in_progress: list[int] = []
         self._image_refs: set[BaseImageRef] = set()
         self._budget = Budget()
-        self.outer = arguments.global_arguments(dockerfile, options, self._budget)
+        self.global_args = arguments.global_arguments(dockerfile, options, self._budget)
         self.stages: dict[int, Stage] = {}
         self.missing_images: dict[BaseImageRef, Any] = {}
 
     def argument_names(self) -> set[str]:
         """Return the arguments that have a value globally or in a planned stage, also through ONBUILD."""
-        return set(self.outer).union(*self._declared.values())
+        return set(self.global_args).union(*self._declared.values())
 
     def stage(self, number: int, referrer: Instruction) -> int:
         if number in self._in_progress:
@@ -138,7 +138,7 @@ class _Planner:
         stage_platform = Platform(document["architecture"], document.get("variant", ""))
         scope = Scope(settings, options, stage_platform, lambda name, referrer: self._origin(name, platform, referrer))
         instructions = () if is_replaced else (*triggers, *parsed.instructions)
-        steps = [first, *steps_of(instructions, scope, declared, self.outer)]
+        steps = [first, *steps_of(instructions, scope, declared, self.global_args)]
         self._count_layers(number, base, steps)
         document |= {"config": settings.config()} | arguments.author(instructions)
         label = parsed.name or (f"stage-{number}" if len(self._file.stages) > 1 else "")
@@ -155,7 +155,7 @@ class _Planner:
 
     def _base_of(self, start: Instruction) -> tuple[str, Platform]:
         name, requested = (
-            expand(word, self.outer, start.place, self._file.escape, budget=self._budget)
+            expand(word, self.global_args, start.place, self._file.escape, budget=self._budget)
             for word in (start.values[0], flags_of(start).get("platform", [""])[0])
         )
         if not name:
@@ -258,7 +258,7 @@ def _numbered(steps: Sequence[Step], label: str) -> Iterator[Step]:
         yield replace(step, name=f"[{counter}] {step.name}") if step.name else step
 
 
-def _needed(stages: Mapping[int, Stage]) -> dict[str, tuple[str, ...]]:
+def _needed_patterns(stages: Mapping[int, Stage]) -> dict[str, tuple[str, ...]]:
     needed: dict[str, set[str]] = {}
     for origin, pattern in (
         read for stage in stages.values() for step in stage.steps for read in reads_of(step.action)

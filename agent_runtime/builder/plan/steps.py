@@ -41,14 +41,14 @@ class BaseImageRef(Struct, frozen=True):
 
 
 class Mounted(Struct, frozen=True):
-    """`origin` is the source of a bind mount, or of a cache mount's initial contents."""
+    """A resolved `RUN --mount`. `origin` is the source of a bind mount, or of a cache mount's initial contents."""
 
     mount: RunMount
     origin: Origin | None = None
 
 
 class Run(Struct, frozen=True, tag=True):
-    """`script`: (path, text) of a heredoc that is executed. `network` is "", none or host."""
+    """A RUN step. `script` is the path and text of a heredoc to execute. `network` is "", "none" or "host"."""
 
     words: tuple[str, ...]
     env: tuple[str, ...]
@@ -104,7 +104,9 @@ def reads_of(action: Action | None) -> list[tuple[Origin, str]]:
 
 
 class Step(Struct, frozen=True):
-    """One instruction. `action` creates its layer, `history` is its history entry, and `name` is its progress label.
+    """One instruction. `written` is its text in the Dockerfile, `action` creates its layer, `history` is its history
+    entry, and `name` is its progress label.
+
     Each is empty if the step has none; BuildKit does not display every step.
     """
 

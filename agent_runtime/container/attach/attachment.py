@@ -1,7 +1,8 @@
 """Attach to a running container: stream its output from now on, write to its stdin, resize its terminal.
 
-Output comes from its log, or from the taps of a log driver that stores nothing locally, so the container never waits
-for attached clients. Several clients may attach at once; their input is interleaved in order of arrival, as in Docker.
+Output is read from the container's log or, if the log driver stores nothing locally, from an in-memory copy, so the
+container never waits for attached clients. Several clients may attach at once; their input is interleaved in order of
+arrival, as in Docker.
 """
 
 import os

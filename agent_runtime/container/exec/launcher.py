@@ -68,19 +68,19 @@ class ExecProcess:
 
 
 class ExecLauncher:
-    """`joinable` returns a running container's record and a pidfd, which the launcher must close."""
+    """Starts execs. `open_container` returns a running container's record and a pidfd, which the launcher closes."""
 
     def __init__(
         self,
         preparer: Preparer,
         spawner: SpawnerClient,
-        joinable: Callable[[str], tuple[ContainerRecord, int]],
+        open_container: Callable[[str], tuple[ContainerRecord, int]],
         entropy: Entropy,
     ) -> None:
         self._entropy = entropy
         self._preparer = preparer
         self._spawner = spawner
-        self._joinable = joinable
+        self._open_container = open_container
 
     async def start(self, config: pb.ExecConfig, streams: ExecStreams) -> ExecProcess:
         """Execute a program in a container. Takes over the child's ends of `streams`.
@@ -90,7 +90,7 @@ class ExecLauncher:
         with ExitStack() as cleanup:
             cleanup.callback(streams.close_child_ends)
             _check(config)
-            record, pidfd = self._joinable(config.container)
+            record, pidfd = self._open_container(config.container)
             cleanup.callback(os.close, pidfd)
             # Must be unique: the spawner outlives the daemon and still tracks the previous daemon's execs.
             name = f"{record.id}/{self._entropy.new_id()}"

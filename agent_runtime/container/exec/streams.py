@@ -47,7 +47,7 @@ class ExecStreams:
         return [*self.outputs.values(), *(() if self.stdin is None else (self.stdin,))]
 
     def chown(self, uid: int) -> None:
-        """Let this user open the child's ends again, as /dev/stdout or by the terminal's name."""
+        """Change the owner of the child's ends, so that the user can reopen them as /dev/stdout or by terminal name."""
         for descriptor in dict.fromkeys(self.child_ends):
             if os.fstat(descriptor).st_rdev != os.makedev(1, 3):  # not the machine's /dev/null
                 os.fchown(descriptor, uid, -1)

@@ -85,17 +85,17 @@ class CompressedFile(PlainFile):
                 if not header:
                     return b""
                 if len(header) < _HEADER.size or _HEADER.unpack(header)[-3] != _FIELD:
-                    raise _damaged()
+                    raise _corrupt_file_error()
                 offsets.append(offsets[-1] + _HEADER.unpack(header)[-1])
             member = os.pread(self._descriptor, offsets[number + 1] - offsets[number], offsets[number])
             try:
                 self._cached_block = number, zlib.decompress(member, wbits=16 + zlib.MAX_WBITS)
             except zlib.error as error:
-                raise _damaged() from error
+                raise _corrupt_file_error() from error
         return self._cached_block[1]
 
 
-def _damaged() -> OSError:
+def _corrupt_file_error() -> OSError:
     return OSError(errno.EIO, "a compressed file of the log is damaged")
 
 
@@ -110,14 +110,14 @@ def open_stream_file(path: Path) -> PlainFile:
 
 
 class LogCompressor:
-    """Compresses the full files of one log, one at a time. `tasks` owns the work.
+    """Compresses the full files of one log, one at a time, in a task of the group `tasks`.
 
-    `full` returns the files that are no longer written. Files left by a killed daemon are compressed after the next
-    rotation.
+    `list_full_files` returns the files that are no longer being written. Files left by a killed daemon are compressed
+    after the next rotation.
     """
 
-    def __init__(self, full: Callable[[], list[Path]], tasks: asyncio.TaskGroup) -> None:
-        self._list_full_files = full
+    def __init__(self, list_full_files: Callable[[], list[Path]], tasks: asyncio.TaskGroup) -> None:
+        self._list_full_files = list_full_files
         self._tasks = tasks
         self._task: asyncio.Task[None] | None = None
 
@@ -133,8 +133,8 @@ class LogCompressor:
 
     async def _compress_all(self) -> None:
         try:
-            while full := self._list_full_files():
-                await self._compress(full[0])
+            while full_files := self._list_full_files():
+                await self._compress(full_files[0])
         except FileNotFoundError:
             return  # the container was removed
         except OSError as error:

@@ -22,10 +22,10 @@ _SAMPLE_BYTES = 1024 * 1024
 
 
 class ContainerLog:
-    """The log in `directory`, of at most `most_files` files of `largest_file_bytes` (0: one unlimited file).
+    """The log in `directory`: up to `most_files` files of `largest_file_bytes` each (0: one unlimited file).
 
-    `close` ends all followers; the log can still be read. `packing` owns the task that compresses full files; without
-    it they stay uncompressed. With `line_overhead_bytes`, files are also rotated by Docker's measure of their size
+    `close` ends all followers; the log can still be read. Full files are compressed in the task group `packing`, if one
+    is given. If `line_overhead_bytes` is set, files are also rotated by Docker's measure of their size
     (`accounted_bytes`).
     """
 
@@ -39,8 +39,8 @@ class ContainerLog:
         packing: asyncio.TaskGroup | None = None,
     ) -> None:
         self.directory = directory
-        self._largest_file_bytes = largest_file_bytes
-        self._most_files = most_files
+        self._max_file_bytes = largest_file_bytes
+        self._max_files = most_files
         self._line_overhead_bytes = line_overhead_bytes
         self._accounted_bytes = 0
         self._is_at_line_end = True
@@ -81,7 +81,7 @@ class ContainerLog:
     def _fitting_length(self, data: bytes) -> int:
         if not self._line_overhead_bytes:
             return len(data)
-        remaining = self._largest_file_bytes - self._accounted_bytes
+        remaining = self._max_file_bytes - self._accounted_bytes
         return fitting_length(data, remaining_bytes=remaining, line_overhead_bytes=self._line_overhead_bytes)
 
     def _account(self, written: bytes) -> None:
@@ -97,18 +97,18 @@ class ContainerLog:
             if self._line_overhead_bytes:
                 self._accounted_bytes = self._file.accounted_bytes(self._line_overhead_bytes)
         size = max(self._file.size, self._accounted_bytes if self._is_at_line_end else 0)
-        if self._largest_file_bytes and size >= self._largest_file_bytes:
+        if self._max_file_bytes and size >= self._max_file_bytes:
             previous = self._file
             self._file = _LogFile(self.directory, previous.number + 1, previous.unfinished())
             previous.close()
             self._accounted_bytes = 0
-            for old in numbers(self.directory)[: -self._most_files]:
+            for old in numbers(self.directory)[: -self._max_files]:
                 _remove(self.directory, old)
             if self._compressor is not None:
                 self._compressor.wake()
-        if not self._largest_file_bytes:
+        if not self._max_file_bytes:
             return self._file, MAX_CHUNK_BYTES
-        return self._file, min(MAX_CHUNK_BYTES, self._largest_file_bytes - self._file.size)
+        return self._file, min(MAX_CHUNK_BYTES, self._max_file_bytes - self._file.size)
 
     def close(self) -> None:
         """End the log and wake its followers."""

@@ -43,8 +43,8 @@ class FluentdSink:
 
     async def send(self, lines: Sequence[Line]) -> None:
         assert self._socket is not None, "open() comes first"
-        is_exact = self._settings.has_sub_seconds
-        events = [fluentd_event(line, self._fields, tag=self._tag, has_sub_seconds=is_exact) for line in lines]
+        sub_seconds = self._settings.has_sub_seconds
+        events = [fluentd_event(line, self._fields, tag=self._tag, has_sub_seconds=sub_seconds) for line in lines]
         await asyncio.get_running_loop().sock_sendall(self._socket, b"".join(events))
 
     def close(self) -> None:

@@ -7,7 +7,8 @@
 Full stream files may be compressed (`compression.py`): `000001.stdout.gz`.
 
 Output is not parsed when it is written: the kernel splices it from the container's pipe into the file, and a 16-byte
-entry follows. Readers split it into lines. Bytes have no entry if the daemon was killed between the two steps.
+entry follows. Readers split it into lines. If the daemon is killed between these two steps, the last bytes
+have no index entry.
 """
 
 import struct

@@ -28,7 +28,7 @@ from pyswarm.agent_runtime.container.logs.format import (
 _READ_BYTES = 64 * 1024
 _ENTRIES_BYTES = 4096 * ENTRY.size
 _BATCH_BYTES = 1024 * 1024
-"""Size of one batch. On a busy host, every message waits for the CPU at each hop."""
+"""Size of one batch. Batches are large because, on a busy host, each process that forwards a message adds delay."""
 _CHUNK_OVERHEAD_BYTES = 2048
 """The cost of handling one chunk, expressed in bytes that could be read in the same time."""
 _YIELD_AFTER_BYTES = 8 * 1024 * 1024
@@ -48,7 +48,8 @@ async def read_log(
     """Yield the lines from `since` to `until` (0 = no bound), at most the last `tail` of those so far (-1 = all).
 
     With `follow`, keep yielding new lines until the container has exited or `seconds` have passed. Lines are yielded in
-    batches of up to about `_BATCH_BYTES`. `joined` allows approximate timestamps, unless lines are filtered by time.
+    batches of up to about `_BATCH_BYTES`. If `joined` is true and there is no time filter, small chunks are merged,
+    which makes timestamps approximate.
     """
     loop = asyncio.get_running_loop()
     deadline = None if seconds is None else loop.time() + seconds
@@ -60,11 +61,11 @@ async def read_log(
             count = await _go_to_tail(cursor, tail, since, until, with_unfinished=not follow)
             selector.skip(count - tail)
             if not follow:
-                selector.left = min(count, tail)
+                selector.remaining = min(count, tail)
         elif since:
             await cursor.go_to_time(since)
         splitter = cursor.splitter()
-        while selector.left:
+        while selector.remaining:
             has_data.clear()
             has_ended = log.is_closed
             if (lines := _read_batch(cursor, splitter, selector, joined=joined and not since and not until)) is None:
@@ -147,7 +148,7 @@ class _LineFilter:
         self._since = since
         self._until = until or inf
         self._to_skip = 0
-        self.left: float = inf
+        self.remaining: float = inf
         """How many more lines may be returned."""
 
     def skip(self, lines: int) -> None:
@@ -156,7 +157,7 @@ class _LineFilter:
 
     def apply(self, lines: list[Line]) -> list[Line]:
         matching = [line for line in lines if self._since <= line.timestamp < self._until]
-        return matching if self._to_skip <= 0 and self.left == inf else list(self._limit(matching))
+        return matching if self._to_skip <= 0 and self.remaining == inf else list(self._limit(matching))
 
     def _limit(self, lines: list[Line]) -> Iterator[Line]:
         for line in lines:
@@ -166,12 +167,12 @@ class _LineFilter:
                 continue
             rest = line.without(self._to_skip)
             count, self._to_skip = count - self._to_skip, 0
-            if self.left < count:
-                if self.left:
-                    yield rest.only(int(self.left))
-                self.left = 0
+            if self.remaining < count:
+                if self.remaining:
+                    yield rest.only(int(self.remaining))
+                self.remaining = 0
                 return
-            self.left -= count
+            self.remaining -= count
             yield rest
 
 
@@ -357,7 +358,7 @@ class LogCursor:
 
     def _entries(self, position: int, length: int) -> bytes:
         """Return complete entries from the current file's index."""
-        assert self._index is not None, "a file was entered"
+        assert self._index is not None, "a file is open"
         entries = os.pread(self._index, length, position)
         return entries[: len(entries) // ENTRY.size * ENTRY.size]
 

@@ -2,8 +2,8 @@
 
 In blocking mode, Docker's default, reading pauses while the collector does not accept lines, and eventually the
 container blocks. In non-blocking mode, lines wait in a bounded buffer, and those that do not fit are dropped and
-counted. If the collector is unreachable, lines are dropped too and it is retried after a second. For Splunk, and for a
-collector that may be absent, they wait in the bounded buffer instead, and the container does not block.
+counted. If the collector is unreachable, lines are dropped too and it is retried after a second. For Splunk, and for
+drivers in async mode, they wait in the bounded buffer instead, and the container does not block.
 """
 
 import asyncio
@@ -89,7 +89,7 @@ class Relay:
         self._task: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
-        """Connect to the collector before the container starts. Raises OSError, unless it may be absent."""
+        """Connect to the collector before the container starts. Raises OSError, unless the driver is in async mode."""
         if self._is_open:
             return  # opened by an earlier start that then failed
         try:

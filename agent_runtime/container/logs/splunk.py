@@ -1,7 +1,7 @@
 """The splunk log driver: events for Splunk's HTTP Event Collector (pure), and the connection to it.
 
 Events and requests are those of Docker's driver (moby daemon/logger/splunk). relay.py buffers and retries. The token
-appears only in the Authorization header: it is removed from whatever the collector's responses add to an error.
+appears only in the Authorization header: it is redacted from any response text that goes into an error message.
 """
 
 import asyncio

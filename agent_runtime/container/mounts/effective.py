@@ -23,10 +23,11 @@ class ResolvedMounts(NamedTuple):
 def resolve_mounts(
     record: ContainerRecord, record_of: Callable[[str], ContainerRecord], *, private: str
 ) -> ResolvedMounts:
-    """Return a new container's config with the mounts of `volumes_from` added and, if it `keeps_volumes`, a name for
-    each volume. Other containers' mounts below `private`, their secrets and configs, are not inherited.
+    """Return a new container's config with the mounts of `volumes_from` added.
 
-    Raises InvalidArgument, and whatever `record_of` raises.
+    If `keeps_volumes` is set in the config, anonymous volumes are also given names. Mounts whose source is below the
+    directory `private` hold other containers' secrets and configs, and are not inherited. Raises InvalidArgument, and
+    whatever `record_of` raises.
     """
     if not record.config.volumes_from and not record.config.keeps_volumes:
         return ResolvedMounts(record.config, ())

@@ -1,7 +1,7 @@
-"""Init layers: a read-only layer on top of an image, with the mount points of /etc/hosts and its neighbours. Blocking.
+"""Init layers: a read-only layer above an image that provides mount points for the generated /etc files. Blocking.
 
-As in Docker, they are not in the container's writable layer. Unlike in Docker, containers share their init layers,
-because creating and freeing five inodes for each would be a twentieth of a short run.
+As in Docker, this keeps the mount points out of the container's writable layer. Unlike in Docker, containers share
+their init layers, because creating and freeing five inodes per container would add about 5% to a short run.
 """
 
 import os
@@ -16,8 +16,11 @@ from typing import NamedTuple
 from pyswarm.agent_runtime.bundle import etc_files
 
 
-class _Etc(NamedTuple):
-    """What an init layer depends on. Overlayfs shows a directory's owner and mode as the uppermost layer has them."""
+class _EtcMetadata(NamedTuple):
+    """The properties of an image's /etc that its init layer must match.
+
+    Overlayfs takes a directory's owner and mode from the uppermost layer.
+    """
 
     mode: int
     uid: int
@@ -26,12 +29,12 @@ class _Etc(NamedTuple):
 
 
 class InitLayers:
-    """`root` is on the file system of the images' layers, and has one layer for each `_Etc`. Thread-safe."""
+    """Keeps one layer per `_EtcMetadata` in `root`, which is on the same file system as image layers. Thread-safe."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
         self._lock = threading.Lock()
-        self._created: set[_Etc] = set()
+        self._created: set[_EtcMetadata] = set()
         self._etc_of = lru_cache(maxsize=64)(_etc_of)
 
     def layer_for(self, layers: tuple[str, ...]) -> str | None:
@@ -53,7 +56,7 @@ class InitLayers:
         return layer
 
 
-def _etc_of(layers: Sequence[str]) -> _Etc | None:
+def _etc_of(layers: Sequence[str]) -> _EtcMetadata | None:
     """Merge the layers' /etc as overlayfs does. Raises FileNotFoundError if a layer is missing."""
     merged = list(_entries(layers[::-1], "etc"))
     # Extended attributes, such as an ACL or the mark of an opaque directory, are left to the kernel.
@@ -61,7 +64,7 @@ def _etc_of(layers: Sequence[str]) -> _Etc | None:
         return None
     directories, top = [path for path, _ in merged], merged[0][1]
     missing = tuple(name for name in etc_files.LINKS if not _is_visible(directories, name))
-    return _Etc(stat.S_IMODE(top.st_mode), top.st_uid, top.st_gid, missing)
+    return _EtcMetadata(stat.S_IMODE(top.st_mode), top.st_uid, top.st_gid, missing)
 
 
 def _is_visible(directories: Sequence[str], name: str) -> bool:
@@ -81,7 +84,7 @@ def _entries(directories: Sequence[str], name: str) -> Iterator[tuple[str, os.st
             yield f"{directory}/{name}", status
 
 
-def _ensure_layer(layer: Path, etc: _Etc) -> None:
+def _ensure_layer(layer: Path, etc: _EtcMetadata) -> None:
     """Create what is missing. Every daemon does this before its first use, so a layer need not survive a crash."""
     directory = layer / "etc"
     layer.parent.mkdir(mode=0o700, exist_ok=True)

@@ -1,7 +1,7 @@
-"""Create the volumes of a container that `keeps_volumes` along with the container, and remove its anonymous ones.
+"""Manage the volumes of containers that set `keeps_volumes`: create them with the container, and remove anonymous ones.
 
-As in Docker, they exist and are populated from the image before the first start, so that `volumes_from` and `container
-cp` can use them. Other containers' volumes are created at start.
+As in Docker, these volumes exist and are populated from the image before the first start, so that `volumes_from` and
+`container cp` can use them. Other containers' volumes are created at start.
 """
 
 import asyncio

@@ -38,13 +38,13 @@ def needs_setup_at_start(config: pb.ContainerConfig) -> bool:
     """Return whether a container's mounts must not be resolved before its start."""
     if config.task_directory:
         return True
-    return any(mount.create_subpath or (config.fs_group and _gets_group(mount)) for mount in config.mounts)
+    return any(mount.create_subpath or (config.fs_group and _needs_fs_group(mount)) for mount in config.mounts)
 
 
 def set_up_volumes(container_id: str, config: pb.ContainerConfig, host: build.HostInfo, volumes: Volumes) -> None:
     """Apply `fs_group`, then create missing subpaths with the volume root's permissions. Raises SwarmError."""
     for mount in config.mounts if config.fs_group else ():
-        if _gets_group(mount) and not _is_shared_storage(origin := volumes.origin_of(mount.source)):
+        if _needs_fs_group(mount) and not _is_shared_storage(origin := volumes.origin_of(mount.source)):
             _apply_group_once(build.volume_directory(container_id, mount, host), mount, config, origin)
     for mount in config.mounts:
         if mount.create_subpath and (mount.type == types.VOLUME or mount.is_task_volume):
@@ -79,7 +79,7 @@ def create_nested_mount_points(
             _create(directory, path, f"the mount point {destination}", is_directory=destination not in files)
 
 
-def _gets_group(mount: types.Mount) -> bool:
+def _needs_fs_group(mount: types.Mount) -> bool:
     """Whether `fs_group` must be applied to a mount. Task volumes already get the group when they are created."""
     return mount.type == types.VOLUME and not mount.read_only
 
@@ -114,13 +114,13 @@ def _apply_group_once(directory: str, mount: types.Mount, config: pb.ContainerCo
         marker.touch()
 
 
-def _create(directory: str, path: str, what: str, *, is_directory: bool = True) -> None:
+def _create(directory: str, path: str, subject: str, *, is_directory: bool = True) -> None:
     try:
         create_beneath(directory, path, is_directory=is_directory)
     except OSError as error:
         reason = "it escapes the volume" if error.errno == errno.EXDEV else os.strerror(error.errno or 0)
         raise FailedPrecondition(
-            f"cannot create {what}: {reason}",
+            f"cannot create {subject}: {reason}",
             remedy="Choose another path, or remove the conflicting file from the volume.",
         ) from error
 
@@ -138,27 +138,27 @@ def create_beneath(directory: str, path: str, *, is_directory: bool = True) -> N
             try:
                 child = openat2(root, prefix, os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)
             except FileNotFoundError:
-                _create_entry(parent, name, like=os.fstat(root), is_directory=is_directory or depth < len(parts))
+                _create_entry(parent, name, template=os.fstat(root), is_directory=is_directory or depth < len(parts))
                 child = openat2(root, prefix, os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)
             cleanup.callback(os.close, child)
             parent = child
 
 
-def _create_entry(parent: int, name: str, *, like: os.stat_result, is_directory: bool) -> None:
+def _create_entry(parent: int, name: str, *, template: os.stat_result, is_directory: bool) -> None:
     try:
         if not is_directory:
             os.mknod(name, stat.S_IFREG | 0o644, dir_fd=parent)
             return
-        os.mkdir(name, stat.S_IMODE(like.st_mode), dir_fd=parent)
+        os.mkdir(name, stat.S_IMODE(template.st_mode), dir_fd=parent)
     except FileExistsError:
         return  # another container was faster, or it is a dangling link, which the caller reports
     created = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
     try:
         try:
-            os.fchown(created, like.st_uid, like.st_gid)
+            os.fchown(created, template.st_uid, template.st_gid)
         except OSError as error:
             if error.errno not in (errno.EPERM, errno.EOPNOTSUPP):  # a file server decides on ownership
                 raise
-        os.fchmod(created, stat.S_IMODE(like.st_mode))
+        os.fchmod(created, stat.S_IMODE(template.st_mode))
     finally:
         os.close(created)

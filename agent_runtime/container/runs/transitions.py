@@ -58,7 +58,7 @@ async def rename(inventory: Inventory, entry: Entry, name: str) -> None:
     is free. Raises InvalidArgument, FailedPrecondition.
     """
     if not name:
-        raise InvalidArgument("a container's new name is empty", remedy="Give it one.")
+        raise InvalidArgument("a container's new name is empty", remedy="Specify a name.")
     if not entry.record.config.restartable:
         raise FailedPrecondition(
             f"container {entry.record.id} cannot be renamed", remedy="Only standalone containers can be renamed."

@@ -38,10 +38,11 @@ _encode, _decode = msgspec.json.Encoder().encode, msgspec.json.Decoder().decode
 
 
 class StartGate:
-    """The gate at which a held container waits. The daemon opens it directly, without a request to the spawner.
+    """The start barrier of a held container: a pipe (the gate) on which its process blocks just before execve.
 
-    `record` is its process.json, not yet published; `owned` is the set of containers of the spawner that holds it;
-    `gates` contains it under its ID until it is closed.
+    The daemon releases it directly, without a request to the spawner. `record` is the container's process.json, not yet
+    published. `owned` is the set of the spawner's containers. The barrier is registered in `gates` under the
+    container's ID until it is closed.
     """
 
     def __init__(
@@ -138,11 +139,11 @@ class SpawnerClient:
         self._connection: socket.socket | None = None
         self._execs: dict[str, asyncio.Future[int | None]] = {}
         self._terminals: dict[str, asyncio.Future[int | None]] = {}
-        self._holds_terminals = False
+        self._can_hold_terminals = False
         self.hands_over_gates = False
-        """Whether the connected spawner can hold a container until we start it; one of an older version cannot."""
+        """Whether the connected spawner can hold a container until the daemon starts it. Older spawners cannot."""
         self.accepts_pauses = False
-        self._joins_pids = False
+        self._can_join_pid_namespace = False
         self._starting: dict[str, asyncio.Future[Started]] = {}
         self._gates: dict[str, StartGate] = {}
         self._hello: asyncio.Future[dict[str, Any]] | None = None
@@ -183,9 +184,9 @@ class SpawnerClient:
                     remedy="Stop this node's containers to replace it, or run the version that started it.",
                 )
             self.pid, self.owned = hello["pid"], set(hello["containers"])
-            self._holds_terminals = hello.get("holds_terminals", False)
+            self._can_hold_terminals = hello.get("holds_terminals", False)
             self.hands_over_gates = hello.get("hands_over_gates", False)
-            self._joins_pids = hello.get("joins_pids", False)
+            self._can_join_pid_namespace = hello.get("joins_pids", False)
             self.accepts_pauses = hello.get("accepts_pauses", False)
 
     @property
@@ -214,7 +215,7 @@ class SpawnerClient:
         listener_fd = 3
         executor = "native" if self._native else "python"
         script = os.path.join(os.path.dirname(__file__), "main.py")
-        # No columns in tracebacks, to save memory: -E ignores the variable that does this for the daemons.
+        # Omit column numbers from tracebacks to save memory. The daemons use an environment variable, which -E ignores.
         interpreter = [sys.executable, "-I", "-S", "-E", "-X", "no_debug_ranges"]
         arguments = [*interpreter, script, str(listener_fd), executor, str(scratch)]
         actions = [
@@ -256,7 +257,7 @@ class SpawnerClient:
         terminal: bool,
         when_sent: Callable[[], None],
         seconds: float,
-        beside: bool = False,
+        joins_pid_namespace: bool = False,
         pauses: bool = False,
     ) -> Started:
         """Start a container, and return once it has reached execve. `protocol.py` describes the descriptors.
@@ -266,8 +267,8 @@ class SpawnerClient:
         TimeoutError after `seconds`.
         """
         await self.connect()
-        if (terminal and not self._holds_terminals) or (beside and not self._joins_pids):
-            feature = "share pid namespaces" if beside else "hold terminals"
+        if (terminal and not self._can_hold_terminals) or (joins_pid_namespace and not self._can_join_pid_namespace):
+            feature = "share pid namespaces" if joins_pid_namespace else "hold terminals"
             raise Unavailable(
                 f"the running container monitor (spawner) is too old to {feature}",
                 remedy="Stop this node's containers so that it is replaced by the installed version.",
@@ -280,7 +281,7 @@ class SpawnerClient:
             seconds,
             into_cgroup=into_cgroup,
             terminal=terminal,
-            beside=beside,
+            beside=joins_pid_namespace,
             pauses=pauses,
         )
 
@@ -294,7 +295,7 @@ class SpawnerClient:
         when_sent: Callable[[], None],
         seconds: float,
     ) -> StartGate:
-        """Like `start`, but the container waits at its gate. It exits if this daemon disconnects."""
+        """Like `start`, but the container waits at its start barrier. It exits if this daemon disconnects."""
         held = await self._begin(
             "hold", container_id, descriptors, when_sent, seconds, into_cgroup=into_cgroup, terminal=terminal
         )
@@ -307,7 +308,7 @@ class SpawnerClient:
 
     async def terminal(self, container_id: str) -> int | None:
         """Return the master of a container's terminal, or None if the spawner has none. The caller must close it."""
-        if container_id not in self.owned or not self._holds_terminals:
+        if container_id not in self.owned or not self._can_hold_terminals:
             return None
         reply = self._terminals.setdefault(container_id, asyncio.get_running_loop().create_future())
         await self._send({"op": "terminal", "id": container_id}, ())
@@ -355,7 +356,7 @@ class SpawnerClient:
             self._starting.pop(name, None)
 
     async def release(self, container_id: str) -> None:
-        """Let the spawner forget a container that has ended; without a spawner there is nothing to forget."""
+        """Tell the spawner to release an exited container's resources. Does nothing if no spawner is connected."""
         if container_id in self.owned and self._connection is not None:
             self.owned.discard(container_id)
             await self._send({"op": "release", "id": container_id}, ())
@@ -507,9 +508,9 @@ def _time_out(started: "asyncio.Future[Any]") -> None:
 def _read_only_program() -> int:
     """Return the Python executable on a detached read-only mount, which no process can find and so remount.
 
-    A container can execute /proc/self/exe of a clone of the spawner, and is root with respect to that file. Through
-    this mount it can neither write to it nor change its mode or owner, even when no process executes it any more
-    (CVE-2019-5736).
+    A container can reach this file as /proc/self/exe of a clone of the spawner, and its root user owns the file. The
+    read-only mount stops it from changing the file's content, mode or owner, even when no process is executing the file
+    any more (CVE-2019-5736).
     """
     tree = mounts.clone_tree(Path(sys.executable).resolve(), recursive=False)
     try:

@@ -1,11 +1,13 @@
 """The wire protocol between daemon and spawner: one JSON object per datagram on a SEQPACKET socket, with SCM_RIGHTS.
 
+Each child blocks on a start barrier, a pipe called the gate, until its parent or the daemon writes to it.
+
 daemon -> spawner
     {"op": "start", "id", "into_cgroup", "terminal"}
         Descriptors: the program (memfd), the container's directory, its cgroup v2 directory if `into_cgroup`, the
         terminal's master if `terminal`, then the program's slots. With `beside`, the last slot is a pidfd, and the
-        child is cloned into that process's PID namespace. With `pauses`, the program pauses at the gate a second time,
-        and only that pause waits for process.json: the child sets itself up while the file is written.
+        child is cloned into that process's PID namespace. With `pauses`, the child sets itself up while process.json is
+        being written, and then waits at the gate a second time until the file is on disk.
     {"op": "hold", "id", "into_cgroup", "terminal"}
         Like start, with a program that pauses at the gate a second time. Nothing is published on disk, and the child
         exits when this daemon disconnects, unless the daemon has released it by then (`release_gate`).

@@ -59,7 +59,7 @@ class _Container:
         self.record = record
         self.report = report
         self.gate = gate
-        """Open while the container is held."""
+        """The write end of the start barrier's pipe. Open while the container is held."""
         self.is_held = is_held
         """While this is true, the container must leave nothing on disk: see `_check_released`."""
         self.was_ready = False
@@ -220,16 +220,16 @@ class Spawner:
         program_file, *slots = descriptors
         directory = None if is_exec else slots.pop(0)
         cgroup = slots.pop(0) if message["into_cgroup"] else None
-        # An exec's output ends with its readers. A container's is held for the next daemon: its pipes, or its
-        # terminal's master. Only the container holds the slave, so that its closing can be detected.
+        # An exec's output is not kept open. A container's pipes, or its terminal's master, are kept open for the next
+        # daemon. Only the container holds the slave, so that its closing can be detected.
         outputs = [] if is_exec else [slots.pop(0)] if message.get("terminal") else slots[_OUTPUT_SLOTS]
         try:
-            beside = slots[0] if is_exec else slots[-1] if message.get("beside") else None
+            pid_namespace_pidfd = slots[0] if is_exec else slots[-1] if message.get("beside") else None
             child = executor.clone(
                 _read_all(program_file),
                 slots,
                 into_cgroup=cgroup,
-                beside=beside,
+                beside=pid_namespace_pidfd,
                 native=self.is_native,
                 shares_memory=not is_held,
                 others_from=_FIRST_LONG_LIVED_FD,
@@ -262,7 +262,7 @@ class Spawner:
             self._record_and_release(container)
 
     def _record_and_release(self, container: _Container) -> None:
-        """Write the container's process record, then open its gate."""
+        """Write the container's process record, then release its start barrier."""
         assert container.gate is not None
         container.record["started_at"] = time.time()
         try:
@@ -280,7 +280,7 @@ class Spawner:
         container.started = protocol.encode({"event": "started", "id": container.id, **container.record})
 
     def _hand_over(self, container: _Container) -> None:
-        """Send the daemon what it needs to start a held container. Prepares the process record, to save time then."""
+        """Send the daemon what it needs to start a held container. The process record is written now to save time."""
         assert container.directory is not None, "an exec is never held"
         assert container.gate is not None
         assert container.report is not None
@@ -307,7 +307,7 @@ class Spawner:
             container.failure = (-1, errno.EPIPE)
 
     def _drop(self, container: _Container) -> None:
-        """Terminate a held container by closing its gate. The daemon may have died in the middle of starting it."""
+        """Terminate a held container by closing its start barrier. The daemon may have died while starting it."""
         self._check_released(container)
         if container.is_held and container.gate is not None:
             os.close(container.gate)

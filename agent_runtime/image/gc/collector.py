@@ -59,7 +59,7 @@ class ImageCollector:
 
     async def forecast(self, disk: DiskUsage, mark_percent: int) -> pb.ImageGcPlan:
         """Return which images would be removed and why the others would stay, without contacting any registry."""
-        cached, sizes = await self._build_layers(), await self._sizes()
+        cached, sizes = await self._build_cache_candidate(), await self._sizes()
         images, now = list(self._candidates()), self._clock.now()
         evictions = eviction_order([*images, cached], sizes, now=now)
         to_evict = {eviction.image.id for eviction in evictions}
@@ -80,7 +80,7 @@ class ImageCollector:
         cutoff = self._clock.monotonic() - _RECHECK_SECONDS
         self._refusals = {key: refusal for key, refusal in self._refusals.items() if refusal[0] > cutoff}
         while remaining > 0:
-            cached, sizes = await self._build_layers(), await self._sizes()
+            cached, sizes = await self._build_cache_candidate(), await self._sizes()
             to_evict = select_evictions(
                 eviction_order([*self._candidates(), cached], sizes, now=self._clock.now()), remaining
             )
@@ -94,10 +94,12 @@ class ImageCollector:
             if not removed:
                 return
             await self._store.remove_all({eviction.image.id for eviction in removed})
-            for image, frees in ((eviction.image, eviction.frees) for eviction in removed):
-                log.info("removed an image to free disk space", image=image.id, sources=image.sources, bytes=frees)
+            for image, freed_bytes in ((eviction.image, eviction.frees) for eviction in removed):
+                log.info(
+                    "removed an image to free disk space", image=image.id, sources=image.sources, bytes=freed_bytes
+                )
                 self._on_removed(image.id)
-                remaining -= frees
+                remaining -= freed_bytes
 
     async def _is_in_registry(self, image: Candidate) -> bool:
         for source in image.sources:
@@ -121,7 +123,7 @@ class ImageCollector:
         return refusal[1] if refusal else ""
 
     def _candidates(self) -> Iterable[Candidate]:
-        catalogue, in_use, kept = self._store.writer.catalogue, self._in_use(), read_kept_images(self._pinned_file)
+        catalogue, in_use, retained = self._store.writer.catalogue, self._in_use(), read_kept_images(self._pinned_file)
         origins = catalogue.references.origins
         for image_id, manifests in _by_id(catalogue).items():
             names = sorted(name for names in manifests.values() for name in names)
@@ -129,7 +131,7 @@ class ImageCollector:
             sources = {f"{ref.name}@{ref.digest}" for ref in pinned}
             sources.update(source for digest in manifests for source in origins.of(digest).digests)
             reason = next(
-                filter(None, (image_retention_reason(digest, [*names, *sources], kept) for digest in manifests)), ""
+                filter(None, (image_retention_reason(digest, [*names, *sources], retained) for digest in manifests)), ""
             )
             needed_by = "the cluster" if reason == FOR_THE_CLUSTER else reason and f"a {reason}"
             refusals = [self._refusal_of(source) for source in sorted(sources)]
@@ -141,12 +143,12 @@ class ImageCollector:
                 sources=tuple(sorted(sources)),
                 used_at=max(self._used_at.get(image_id, 0.0), *use_times),
                 needed_by="a container" if image_id in in_use else needed_by,
-                # Until the managers have reported what they need here, they may be counting on any copy.
-                is_copy=bool(kept) and len(pinned) == len(names) and all(origins.of(d).is_copy for d in manifests),
+                # Until the managers have reported which images they need here, any copy might be one of them.
+                is_copy=bool(retained) and len(pinned) == len(names) and all(origins.of(d).is_copy for d in manifests),
                 refusal=refusals[0] if refusals and all(refusals) else "",
             )
 
-    async def _build_layers(self) -> Candidate:
+    async def _build_cache_candidate(self) -> Candidate:
         """Return the layers of running builds and of the build cache, as one pseudo-image."""
         holds = self._store.writer.holds
         stacks = await run_to_completion(lambda: {step.stack for _, step, _ in holds.all() if step}, takes_long=True)

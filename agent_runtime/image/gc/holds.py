@@ -1,7 +1,7 @@
-"""Holds that protect layers without an image from garbage collection: those of running builds and of the build cache.
+"""Protect the layers of running builds and of the build cache, which belong to no image, from garbage collection.
 
-Cached steps are files, so that they also count in a daemon that has not built anything yet. They are not synced: a torn
-file, or one whose layers are gone, only means that the step runs again.
+Cached steps are stored as files, so that their layers are protected even before a daemon has built anything. The files
+are not fsynced: a torn file, or one whose layers are gone, only means that the step runs again.
 """
 
 import os

@@ -69,10 +69,11 @@ def extract(
 ) -> set[tuple[str, ...]]:
     """Extract the tar in `stream` under the directory descriptor, which must be readable.
 
-    Return the directories that have no entry of their own; `inherit.py` sets their metadata. With `into`, the archive
-    holds plain files rather than a layer: they are written to that subdirectory according to `copying`, among files
-    that may be in use. `recorder` is given the whole stream and the position of each file in it, and
-    `replaced` the files that later entries replace.
+    Return the directories that have no entry of their own; `inherit.py` sets their metadata.
+
+    If `into` is given, the archive holds plain files rather than a layer. They are written to that subdirectory, which
+    may be in use, according to the `copying` options. `recorder` receives the whole stream and the position of each
+    file in it. Files that later entries overwrite are moved to `replaced`.
 
     Raises BadLayer, and OSError when the disk fails. What was written so far is left in place.
     """
@@ -210,7 +211,7 @@ class _LayerWriter(_Writer):
         elif location.name.startswith(AUFS_METADATA):
             return
         elif location.name.startswith(WHITEOUT):
-            self._white_out(location)
+            self._write_whiteout(location)
         elif entry.isdir():
             if not is_directory(location.parent, location.name) and not is_whiteout(location.parent, location.name):
                 self._clear(location)
@@ -254,7 +255,7 @@ class _LayerWriter(_Writer):
         if existed:
             self._directories.reset()
 
-    def _white_out(self, location: EntryLocation) -> None:
+    def _write_whiteout(self, location: EntryLocation) -> None:
         """Hide a name in the lower layers, but keep this layer's own entry of that name (OCI image-spec, layer.md)."""
         name = location.name.removeprefix(WHITEOUT)
         if name in ("", ".", ".."):

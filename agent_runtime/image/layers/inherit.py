@@ -28,15 +28,15 @@ class _Metadata(NamedTuple):
     attributes: dict[str, bytes]
 
 
-def inherit(layer: int, implied: Collection[Path], below: Sequence[str]) -> bool:
-    """Copy the metadata of a layer's `implied` directories from the layers `below`, given lowest first.
+def inherit(layer: int, implied: Collection[Path], lower_layers: Sequence[str]) -> bool:
+    """Copy the metadata of a layer's `implied` directories from the layers `lower_layers`, given lowest first.
 
     Return whether anything but times was changed. Raises OSError.
     """
     changed = False
     with ExitStack() as cleanup:
         layers = []
-        for directory in reversed(below):
+        for directory in reversed(lower_layers):
             layers.append(os.open(directory, _DIRECTORY))
             cleanup.callback(os.close, layers[-1])
         stack = _Stack(layer, layers)

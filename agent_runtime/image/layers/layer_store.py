@@ -315,7 +315,7 @@ class _ZstdFrames:
 
 
 class _GzipReader(io.RawIOBase):
-    """The content of a gzip file of any number of members. ISA-L takes half of zlib's time."""
+    """Decompresses a gzip file with any number of members, using ISA-L, which is twice as fast as zlib."""
 
     def __init__(self, file: IO[bytes]) -> None:
         from isal import igzip_lib

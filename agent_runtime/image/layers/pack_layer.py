@@ -41,8 +41,8 @@ def packed(
 ) -> Iterator[TarChunk]:
     """Yield the tar archive of a directory's changes, with times clamped to `latest`.
 
-    With `tidies`, the directory has no more writers and is modified to equal what the archive unpacks to. Raises
-    OSError, FailedPrecondition.
+    If `tidies` is true, the directory is also modified to match what the archive would unpack to; nothing else may be
+    writing to it. Raises OSError, FailedPrecondition.
     """
     if tidies:
         _remove_ignored(upper, changes)

@@ -57,7 +57,7 @@ def parent_of(root: int, parts: list[str], *, create: bool) -> Iterator[tuple[in
     """
     assert parts, "the directory itself has no parent that may be touched"
     with closing(_Walk(root)) as walk:
-        walk.go(parts[:-1], create=create)
+        walk.descend(parts[:-1], create=create)
         yield walk.current, parts[-1]
 
 
@@ -93,7 +93,7 @@ class DirectoryCursor:
         walk = _Walk(self._root) if self._last is None else self._last[1]
         self._last = directory, walk
         try:
-            walk.go(walk.rewind_to_common_parent(directory), create=True)
+            walk.descend(walk.rewind_to_common_parent(directory), create=True)
         except BaseException:
             self.reset()
             raise
@@ -142,7 +142,7 @@ class _Walk:
             os.close(self._to_close.pop())
         return parts[shared:]
 
-    def go(self, parts: list[str], *, create: bool) -> None:
+    def descend(self, parts: list[str], *, create: bool) -> None:
         pending, links = deque(parts), 0
         while pending:
             part = pending.popleft()

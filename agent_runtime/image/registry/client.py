@@ -59,8 +59,9 @@ class Registry:
         is_push: bool = False,
         mirror: Mirror | None = None,
     ) -> None:
-        """`on_status` receives status lines while a request waits. `reads` are other repositories that tokens must also
-        cover. With a `mirror`, requests go there instead of to the reference's registry, and `login` is the mirror's.
+        """`on_status` receives status lines while a request waits. `reads` lists other repositories for which tokens
+        must grant pull access. If a `mirror` is given, requests go to it instead of the registry, and `login` is for
+        the mirror.
         """
         self._reference = reference
         self._web = web
@@ -68,10 +69,10 @@ class Registry:
         self._is_mirror = mirror is not None
         self._name = reference.registry if mirror is None else mirror.host
         self._host = HUB_HOST if self._name == DEFAULT_REGISTRY else self._name
-        self._may_have_tls = mirror is None and web.uses_plain_http(self._host)
+        self._may_require_tls = mirror is None and web.uses_plain_http(self._host)
         """Requests use plain HTTP, but the registry may turn out to require TLS."""
         self._probe_lock = asyncio.Lock()
-        scheme = "http" if self._may_have_tls else "https"
+        scheme = "http" if self._may_require_tls else "https"
         self._base = _normalized(f"{scheme}://{self._host}/v2" if mirror is None else mirror.api_root)
         self._login = login
         self._on_status = on_status
@@ -103,9 +104,9 @@ class Registry:
 
         Raises PermissionDenied, Unavailable.
         """
-        path, what = f"{self._reference.repository}/manifests/{tag_or_digest}", str(self._reference)
+        path, subject = f"{self._reference.repository}/manifests/{tag_or_digest}", str(self._reference)
         async with self.request(
-            "HEAD", path, what, self._manifest_retries(), headers={"Accept": ACCEPT}, good=_HEAD_STATUSES
+            "HEAD", path, subject, self._manifest_retries(), headers={"Accept": ACCEPT}, good=_HEAD_STATUSES
         ) as response:
             digest = response.headers.get("Docker-Content-Digest", "")
             return digest if response.status == 200 and is_digest(digest) else ""
@@ -139,11 +140,11 @@ class Registry:
         ):
             return
 
-    async def document(self, path: str, what: str) -> tuple[dict[str, Any], bool]:
+    async def document(self, path: str, subject: str) -> tuple[dict[str, Any], bool]:
         """Return a JSON response, and whether more pages follow. Raises NotFound, PermissionDenied, Unavailable."""
-        async with self.request("GET", path, what, Retries()) as response:
+        async with self.request("GET", path, subject, Retries()) as response:
             try:
-                return read_json(await _read(response, MANIFEST_BYTES_MAX), what), "Link" in response.headers
+                return read_json(await _read(response, MANIFEST_BYTES_MAX), subject), "Link" in response.headers
             except _CONNECTION_ERRORS as error:
                 raise self._unreachable(error) from error
 
@@ -151,10 +152,10 @@ class Registry:
         """Yield a blob's bytes, unverified. A broken download is resumed where it stopped."""
         received, retries = 0, Retries()
         path = f"{self._reference.repository}/blobs/{descriptor.digest}"
-        what = f"blob {descriptor.digest[:19]}… of {self._reference}"
+        subject = f"blob {descriptor.digest[:19]}… of {self._reference}"
         while True:
             headers = {"Range": f"bytes={received}-"} if received else {}
-            async with self.request("GET", path, what, retries, headers=headers) as response:
+            async with self.request("GET", path, subject, retries, headers=headers) as response:
                 # A registry without range support resends what was already received.
                 to_skip = received if response.status != 206 else 0
                 try:
@@ -167,7 +168,7 @@ class Registry:
                             yield new_data
                     if descriptor.size < 0 or received >= descriptor.size:
                         return
-                    failure: Exception = aiohttp.ClientPayloadError(f"the response for {what} ended early")
+                    failure: Exception = aiohttp.ClientPayloadError(f"the response for {subject} ended early")
                 except _CONNECTION_ERRORS as error:
                     failure = error
             await retries.wait_after(self._unreachable(failure))
@@ -177,7 +178,7 @@ class Registry:
         self,
         method: str,
         path: str,
-        what: str,
+        subject: str,
         retries: Retries,
         *,
         headers: Mapping[str, str] = MappingProxyType({}),
@@ -194,12 +195,12 @@ class Registry:
         while True:
             assert self._session is not None, "the registry is a context manager"
             address = str(URL(f"{self._base}/", encoded=True).join(URL(path, encoded=True)))
-            may_have_tls = self._may_have_tls
+            may_require_tls = self._may_require_tls
             is_registry_url = address.startswith(f"{self._base}/")
             self._web.check_transport(URL(self._base), URL(address, encoded=True))
             if not self._is_mirror:
                 await self._web.rate_limits.wait(self._host, self._on_status)
-            answered = False
+            has_response = False
             try:
                 async with self._web.request(
                     self._session,
@@ -210,14 +211,14 @@ class Registry:
                     data=body() if body is not None else None,
                     is_metadata=method in ("GET", "HEAD") and "/blobs/" not in path,
                 ) as response:
-                    answered = True
-                    if may_have_tls and _asks_for_tls(response, address) and await self._switch_to_tls():
+                    has_response = True
+                    if may_require_tls and _asks_for_tls(response, address) and await self._switch_to_tls():
                         continue
-                    self._may_have_tls = False
+                    self._may_require_tls = False
                     if response.status in good:
                         yield response
                         return
-                    failure = await self._error_for(response, what, is_manifest="/manifests/" in path)
+                    failure = await self._error_for(response, subject, is_manifest="/manifests/" in path)
                     # Tokens live for minutes, pulls may take longer: each request may fetch a new one.
                     # A challenge from another host, such as a blob store, must not be answered with the login.
                     is_challenge = response.status == 401 and response.url.origin() == URL(self._base).origin()
@@ -242,9 +243,9 @@ class Registry:
                     reason=Reason.UNTRUSTED_CERTIFICATE,
                 ) from error
             except _CONNECTION_ERRORS as error:
-                if answered:
+                if has_response:
                     raise  # the error belongs to the caller that reads the response
-                if may_have_tls and not isinstance(error, TimeoutError) and await self._switch_to_tls():
+                if may_require_tls and not isinstance(error, TimeoutError) and await self._switch_to_tls():
                     continue
                 failure = self._unreachable(error)
             await retries.wait_after(failure)
@@ -253,9 +254,9 @@ class Registry:
         """Switch to HTTPS if the registry supports it, and return whether it does. Probes only once."""
         assert self._session is not None, "the registry is a context manager"
         async with self._probe_lock:
-            if self._may_have_tls and await self._web.speaks_tls(self._session, self._host):
+            if self._may_require_tls and await self._web.speaks_tls(self._session, self._host):
                 self._base = _normalized(f"https://{self._host}/v2")
-            self._may_have_tls = False
+            self._may_require_tls = False
         return self._base.startswith("https://")
 
     def _check_transient(self, response: aiohttp.ClientResponse, failure: SwarmError, retries: Retries) -> bool:
@@ -277,7 +278,7 @@ class Registry:
 
     async def _authorize(self, challenges: Sequence[Challenge]) -> str:
         """Return the Authorization header for the next request: a token, or the login itself."""
-        takes_password = self._login.password and any(item.scheme == "basic" for item in challenges)
+        can_use_basic_auth = self._login.password and any(item.scheme == "basic" for item in challenges)
         for challenge in challenges:
             realm = challenge.parameters.get("realm", "")
             if challenge.scheme != "bearer" or not realm.startswith(("http://", "https://")):
@@ -285,9 +286,9 @@ class Registry:
             try:
                 return f"Bearer {await self._token(realm, challenge)}"
             except PermissionDenied:
-                if not takes_password:
+                if not can_use_basic_auth:
                     raise
-        if takes_password:
+        if can_use_basic_auth:
             return f"Basic {self._login.password}"
         raise PermissionDenied(
             f"registry {self._name} requires a login: no basic auth credentials",
@@ -327,12 +328,12 @@ class Registry:
         return f"Log in with `pyswarm login {self._name}`; add --cluster for the tasks of services on all nodes."
 
     async def _error_for(
-        self, response: aiohttp.ClientResponse, what: str, *, is_manifest: bool = False
+        self, response: aiohttp.ClientResponse, subject: str, *, is_manifest: bool = False
     ) -> NotFound | PermissionDenied | Unavailable:
         """Convert an error response. Scripts match Docker's phrases `manifest unknown` and `pull access denied`."""
         if response.status == 404:
             return NotFound(
-                f"{what} was not found in registry {self._name}" + (": manifest unknown" if is_manifest else ""),
+                f"{subject} was not found in registry {self._name}" + (": manifest unknown" if is_manifest else ""),
                 remedy="Check the name and the tag, and that the image was pushed.",
             )
         reason = await _reason(response)
@@ -341,13 +342,13 @@ class Registry:
             repository = ImageReference(self._reference.registry, self._reference.repository).familiar
             prefix = "" if self._is_push else f"pull access denied for {repository}: "
             return PermissionDenied(
-                f"{prefix}registry {self._name} denied access to {what}{reason}",
+                f"{prefix}registry {self._name} denied access to {subject}{reason}",
                 remedy=f"The image may not exist, or the login is {fault}. {self._login_remedy}",
             )
         if response.status == 429:
             return rate_limit_error(self._name, response.headers, reason, has_login=self._login != ANONYMOUS)
         return Unavailable(
-            f"registry {self._name} returned status {response.status} for {what}{reason}", remedy="Try again later."
+            f"registry {self._name} returned status {response.status} for {subject}{reason}", remedy="Try again later."
         )
 
     def _unreachable(self, error: BaseException) -> Unavailable:
@@ -411,7 +412,7 @@ async def _read(response: aiohttp.ClientResponse, limit: int) -> bytes:
 async def _reason(response: aiohttp.ClientResponse) -> str:
     """Return the message in a registry's error response, or "" if it has none in the protocol's format."""
     with suppress(*_CONNECTION_ERRORS, InvalidArgument, AttributeError, IndexError, KeyError, TypeError):
-        first = read_json(await _read(response, REASON_BYTES_MAX), "a refusal")["errors"][0]
+        first = read_json(await _read(response, REASON_BYTES_MAX), "an error response")["errors"][0]
         message = str(first.get("message") or first.get("code") or "")
         return f": {message[:300]}" if message else ""
     return ""

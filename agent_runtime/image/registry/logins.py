@@ -39,7 +39,7 @@ async def login_at(registry: str, file: Path | None) -> Login:
 
 @cache
 def _machine_tokens(_file: Path) -> "MachineTokens":
-    """Return the token cache of the node that has this file. Most nodes never load it."""
+    """Return the token cache for the node that owns this logins file. Imported lazily: most nodes never need it."""
     from pyswarm.common.node.machine_tokens import MachineTokens
 
     return MachineTokens()

@@ -1,6 +1,6 @@
 """Fall back through the Docker Hub mirrors (`registry-mirrors`) in order, and finally to Docker Hub itself.
 
-As in Docker, a whole operation is repeated at the next mirror and finally at Docker Hub, whatever the mirror's error.
+As in Docker, any error from a mirror causes the whole operation to be repeated at the next one.
 Layers that a failed attempt has stored are not fetched again. `client.py` makes the requests.
 """
 

@@ -54,10 +54,13 @@ class KeyedLocks:
 
 @dataclass(frozen=True)
 class Pulled:
-    """`digest` is the manifest's. `named` is the digest that the reference resolves to: the same, or an index's."""
+    """The result of a pull. `digest` is the manifest's digest.
+
+    `resolved_digest` is what the reference resolves to, which is either the same or the digest of an index.
+    """
 
     digest: str
-    named: str
+    resolved_digest: str
     nested_indexes: tuple[str, ...]
 
 
@@ -118,18 +121,18 @@ class Puller:
     async def _fetch_documents(
         self, registry: Registry, ref: ImageReference, indexes: list[bytes], data: bytes
     ) -> ImageDocuments:
-        what = str(ref)
-        manifest = read_manifest(data, what)
+        image_ref = str(ref)
+        manifest = read_manifest(data, image_ref)
         if not 0 <= manifest.config.size <= CONFIG_BYTES_MAX:
-            raise InvalidArgument(f"the config of {what} has a size of {manifest.config.size} bytes")
+            raise InvalidArgument(f"the config of {image_ref} has a size of {manifest.config.size} bytes")
         async with self._config_locks[f"{ref.registry} {manifest.config.digest}"]:
             if not self._content.is_intact(manifest.config.digest):
                 await self._content.write(manifest.config.digest, manifest.config.size, registry.blob(manifest.config))
         config = self._content.read(manifest.config.digest)
-        stack = diff_ids(read_config(config, what), what)
+        stack = diff_ids(read_config(config, image_ref), image_ref)
         if len(stack) != len(manifest.layers):
             raise InvalidArgument(
-                f"the config of {what} lists {len(stack)} layers, but its manifest lists {len(manifest.layers)}"
+                f"the config of {image_ref} lists {len(stack)} layers, but its manifest lists {len(manifest.layers)}"
             )
         return ImageDocuments(indexes[0] if indexes else b"", data, config, tuple(stack), tuple(indexes[1:]))
 
@@ -227,7 +230,7 @@ def _short_id(descriptor: Descriptor) -> str:
     return descriptor.digest.removeprefix("sha256:")[:12]
 
 
-def _check(data: bytes, digest: str, what: str) -> None:
+def _check(data: bytes, digest: str, image_ref: str) -> None:
     actual = digest_of(data)
     if actual != digest:
-        raise WrongDigest(f"the registry sent manifest {actual} instead of {digest} for {what}")
+        raise WrongDigest(f"the registry sent manifest {actual} instead of {digest} for {image_ref}")

@@ -41,7 +41,7 @@ class Upload:
             await self._cancel(upload_url)
         return mounted
 
-    async def blob(self, body: Callable[[], AsyncIterator[bytes]], digest: Callable[[], str], what: str) -> None:
+    async def blob(self, body: Callable[[], AsyncIterator[bytes]], digest: Callable[[], str], subject: str) -> None:
         """Upload a blob. `digest` is called after everything is sent. A broken upload restarts from the beginning.
 
         Raises PermissionDenied, Unavailable, and what `body` raises.
@@ -59,17 +59,17 @@ class Upload:
 
         while True:
             start_url = f"{self._repository}/blobs/uploads/"
-            async with self._registry.request("POST", start_url, what, retries, good=(202,)) as response:
+            async with self._registry.request("POST", start_url, subject, retries, good=(202,)) as response:
                 location = response.headers["Location"]
             # It is unknown how much of a failed request arrived, so it must not be resent to the same location.
             try:
                 async with self._registry.request(
-                    "PATCH", location, what, NoRetries(), headers=_OCTET_STREAM, body=checked_body, good=(202, 204)
+                    "PATCH", location, subject, NoRetries(), headers=_OCTET_STREAM, body=checked_body, good=(202, 204)
                 ) as response:
                     location = response.headers.get("Location", location)
                 finish_url = f"{location}{'&' if '?' in location else '?'}digest={quote(digest())}"
                 async with self._registry.request(
-                    "PUT", finish_url, what, NoRetries(), headers=_OCTET_STREAM, good=(201, 204)
+                    "PUT", finish_url, subject, NoRetries(), headers=_OCTET_STREAM, good=(201, 204)
                 ):
                     return
             except (NotFound, Unavailable) as error:  # an unknown upload may already have completed

@@ -105,19 +105,19 @@ def _create_optional(cgroups: Cgroups, name: str) -> None:
 def _grant_real_time(cgroups: Cgroups, root: Path, directory: Path, runtime_us: int) -> None:
     """Raise the parent's real-time budget, which limits its children's, unless another manager owns the parent."""
 
-    def number(cgroup: Path, name: str) -> int:
+    def read_us(cgroup: Path, name: str) -> int:
         return int((cgroup / f"cpu.rt_{name}_us").read_text())
 
     parent = directory.parent
     if parent not in (root / cgroups.separate_parent, root / cgroups.parent):
         return
     with cgroups.paths.lock:
-        share = runtime_us / number(directory, "period")
+        share = runtime_us / read_us(directory, "period")
         for other in parent.iterdir():
             with suppress(FileNotFoundError):  # that container has exited
                 if other.is_dir() and other != directory:
-                    share += number(other, "runtime") / number(other, "period")
-        needed = max(math.ceil(share * number(parent, "period")), number(parent, "runtime"))
+                    share += read_us(other, "runtime") / read_us(other, "period")
+        needed = max(math.ceil(share * read_us(parent, "period")), read_us(parent, "runtime"))
         small_files.write_kernel_file(parent / "cpu.rt_runtime_us", str(needed).encode())
 
 

@@ -1,8 +1,8 @@
-"""cgroup delegation: where systemd runs the node, put containers' cgroups below one that it delegates.
+"""cgroup delegation: on a systemd host, create containers' cgroups inside a subtree that systemd has delegated.
 
-systemd requires a single writer per cgroup, and only itself directly below the root (see its CGROUP_DELEGATION.md). The
-unit `pyswarm-cgroup.service` obtains a delegated cgroup that outlives the daemons, as containers do, and writes its
-path to a file.
+systemd requires a single writer per cgroup, and reserves the level directly below the root for itself (see its
+CGROUP_DELEGATION.md). The unit `pyswarm-cgroup.service` obtains a delegated cgroup that outlives the daemons, as
+containers do, and writes its path to a file.
 """
 
 from dataclasses import dataclass
@@ -31,8 +31,10 @@ def find_parent(configured: str, layout: Layout, delegation_file: Path) -> Cgrou
 
 
 def choose_parent(configured: str, delegated: str, *, is_occupied: bool) -> CgroupParent:
-    """Choose the parent (pure). All containers share one: while containers from before the unit exist, new ones join
-    their parent. An explicitly configured parent is always used.
+    """Choose the parent cgroup, which all containers share (pure).
+
+    While containers that predate the systemd unit still exist, new containers use their parent. An explicitly
+    configured parent is always used.
     """
     if not delegated or is_occupied or configured != DEFAULT_SETTINGS.cgroup_parent:
         return CgroupParent(configured)
@@ -40,7 +42,7 @@ def choose_parent(configured: str, delegated: str, *, is_occupied: bool) -> Cgro
 
 
 def _delegated_cgroup(text: str) -> str:
-    """Return the cgroup in a copy of /proc/self/cgroup, relative: that of v2, or of systemd's own hierarchy."""
+    """Return the relative path of the v2 cgroup, or of systemd's v1 cgroup, from a copy of /proc/self/cgroup."""
     for line in text.splitlines():
         _, kind, path = line.split(":", 2)
         if kind in ("", "name=systemd"):

@@ -128,7 +128,7 @@ def v1_settings(limits: Limits) -> list[Setting]:
 
 
 def v2_settings(limits: Limits) -> list[Setting]:
-    """Device rules are not files in v2 but an eBPF program, which the parent has for all containers."""
+    """Return the v2 settings. Device rules are not included: they are an eBPF program attached to the parent cgroup."""
     settings = [pids_max(limits.max_pids)]
     if limits.memory_bytes:
         settings += [v2_memory_max(limits.memory_bytes), v2_swap_max(limits.swap)]

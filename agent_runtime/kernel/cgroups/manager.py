@@ -76,8 +76,10 @@ class CgroupPaths:
 
 @dataclass(frozen=True)
 class Cgroups:
-    """All containers' cgroups under `parent`, a relative path such as `pyswarm`. Up to `given`, another cgroup manager
-    enables the controllers (delegation.py).
+    """Manages all containers' cgroups under `parent`, a relative path such as `pyswarm`.
+
+    `given` is the prefix of `parent` that systemd has delegated; systemd enables the controllers above it
+    (delegation.py).
     """
 
     layout: Layout
@@ -238,7 +240,7 @@ class Cgroups:
         return root if root is not None or self._only_in_v1(setting) else self.layout.unified
 
     def _only_in_v1(self, setting: Setting) -> bool:
-        """Return whether this setting was written for a v1 hierarchy that is absent (or lives in v2 now)."""
+        """Return whether this setting exists only in v1, and so has no file in the v2 hierarchy."""
         return setting in v1_settings(Limits()) and setting.controller not in V2_CONTROLLERS
 
     def _directories(self, name: str) -> list[Path]:
@@ -292,7 +294,7 @@ class Cgroups:
         memory = self.layout.v1.get("memory")
         if memory is not None:
             return f"{memory / self.parent}/", "memory.oom_control"
-        assert self.layout.unified is not None, "memory is required of one of the two"
+        assert self.layout.unified is not None, "the memory controller is in v1 or v2"
         return f"{self.layout.unified / self.parent}/", "memory.events"
 
     def oom_kills(self, name: str) -> int:

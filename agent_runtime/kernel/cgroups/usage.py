@@ -93,7 +93,10 @@ def read_usage(cgroups: Cgroups, name: str) -> Usage:
 
 
 def read_usages(files: UsageFiles, containers: Sequence[tuple[str, bytes]]) -> list[Usage]:
-    """Return the containers' usage, without limits and pressure, given each one's name and clock. Raises OSError."""
+    """Return the containers' usage, without limits and pressure. Raises OSError.
+
+    `containers` holds each container's name and the content of its CPU time file.
+    """
     texts = _read_texts(files.counters, [files.from_parent(name) for name, _ in containers])
     return [
         parse_usage({files.clock[1]: clock, **contents}, block_io)

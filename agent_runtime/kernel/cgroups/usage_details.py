@@ -25,7 +25,7 @@ _FILES = {
     "blkio.throttle.io_serviced_recursive": "blkio",
 }
 """The files of both cgroup versions, each with its controller."""
-_MACHINE, _NETWORK = "stat", "net/dev"
+_PROC_STAT, _NET_DEV = "stat", "net/dev"
 
 
 class Interface(NamedTuple):
@@ -67,16 +67,16 @@ def read_details(cgroups: Cgroups, name: str, pid: int | None) -> Details:
     """Return the details of the container `name`, with the interfaces of the process `pid`, if any. Raises OSError."""
     roots = {file: cgroups.layout.v1.get(controller, cgroups.layout.unified) for file, controller in _FILES.items()}
     paths = {file: f"{root}/{cgroups.path_of(name)}/{file}" for file, root in roots.items() if root is not None}
-    paths[_MACHINE] = "/proc/stat"
+    paths[_PROC_STAT] = "/proc/stat"
     if pid is not None:
-        paths[_NETWORK] = f"/proc/{pid}/net/dev"
+        paths[_NET_DEV] = f"/proc/{pid}/net/dev"
     texts = zip(paths, read_files(list(paths.values())), strict=True)
     return parse_details({file: text.decode(errors="replace") for file, text in texts if text is not None})
 
 
 def parse_details(texts: Mapping[str, str]) -> Details:
     """Parse the contents of the files, keyed by file name."""
-    processors = [line.split() for line in texts.get(_MACHINE, "").splitlines() if line.startswith("cpu")]
+    processors = [line.split() for line in texts.get(_PROC_STAT, "").splitlines() if line.startswith("cpu")]
     return Details(
         # Sum the fields from user to softirq, as Docker does: its clients divide by this total.
         machine_cpu_ns=sum(map(int, processors[0][1:8])) * TICK_NANOSECONDS if processors else 0,
@@ -86,7 +86,7 @@ def parse_details(texts: Mapping[str, str]) -> Details:
         memory_peak_bytes=int(texts.get("memory.max_usage_in_bytes") or texts.get("memory.peak") or 0),
         memory_failures=int(texts.get("memory.failcnt") or counters(texts.get("memory.events", "")).get("max", 0)),
         memory=counters(texts.get("memory.stat", "")),
-        interfaces=_interfaces(texts.get(_NETWORK, "")),
+        interfaces=_interfaces(texts.get(_NET_DEV, "")),
         devices=_devices_v2(texts.get("io.stat", "")) or _devices_v1(texts),
     )
 

@@ -18,8 +18,10 @@ _VISIBLE_CONTROLLERS = ("memory", "cpu", "cpuacct", "pids")
 
 @dataclass(frozen=True)
 class CgroupView:
-    """`mount_points` is our directory of mount points. By mount point name, `directories` has the parent of the
-    containers' cgroups, and `shared` the cgroups that are the same for all containers.
+    """`mount_points` is the directory that holds the mount points.
+
+    Both mappings are keyed by mount point name. `directories` holds the parents of per-container cgroups, and `shared`
+    holds the cgroups that all containers share.
     """
 
     mount_points: Path

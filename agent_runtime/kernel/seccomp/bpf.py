@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import groupby
 
 Instruction = tuple[int, int, int, int]
-"""Code, how many instructions to skip if true, and if false, and an operand: `struct sock_filter`."""
+"""A `struct sock_filter`: opcode, jump offset if true, jump offset if false, and operand."""
 Code = tuple[Instruction, ...]
 """Instructions in which every path ends in a return."""
 
@@ -37,7 +37,7 @@ def errno_action(number: int) -> int:
 
 
 def only_if(argument: int, accepted: Sequence[tuple[int, int]], otherwise: Code) -> Code:
-    """Allow a call if the lower half of an argument, masked, equals the value, for one of `accepted`: (mask, value)."""
+    """Allow a call if the low 32 bits of an argument match any (mask, value) pair in `accepted`."""
     load = (_LOAD_WORD, 0, 0, _ARGUMENTS + 8 * argument)
     values = {value for mask, value in accepted if mask == _ALL_BITS}
     code = otherwise
@@ -52,9 +52,10 @@ def only_if(argument: int, accepted: Sequence[tuple[int, int]], otherwise: Code)
 
 
 def deny_ioctls(ioctl_numbers: Mapping[int, int], commands: Sequence[int], action: int) -> bytes:
-    """Return instructions to put before a filter; all other calls pass on to it.
+    """Return instructions that deny certain ioctls. They go before a filter, to which all other calls fall through.
 
-    `ioctl_numbers` has the call's number by architecture. A command is the type and number of a request, without size.
+    `ioctl_numbers` maps each architecture to its number for ioctl. A command is the type and number of a request,
+    without the size.
     """
     check: Code = ((_LOAD_WORD, 0, 0, _ARGUMENTS + 8), (_AND, 0, 0, 0xFFFF))
     for command in commands:
@@ -120,7 +121,7 @@ def _search(choices: Sequence[tuple[int, Code]]) -> Code:
             offsets[code] = len(written)
         return offsets[code]
 
-    def within_reach(index: int) -> int:
+    def jump_target(index: int) -> int:
         if len(written) - index < _MAX_JUMP:
             return index
         written.append((_JUMP, 0, 0, len(written) - index))
@@ -131,7 +132,7 @@ def _search(choices: Sequence[tuple[int, Code]]) -> Code:
             return write(candidates[0][1])
         middle = len(candidates) // 2
         upper, lower = find(candidates[middle:]), find(candidates[:middle])
-        upper, lower = within_reach(upper), within_reach(lower)
+        upper, lower = jump_target(upper), jump_target(lower)
         written.append((_JUMP_AT_LEAST, len(written) - upper, len(written) - lower, candidates[middle][0]))
         return len(written)
 

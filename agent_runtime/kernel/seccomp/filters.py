@@ -99,7 +99,7 @@ def compile_profile(policy: Profile, architecture: str = ARCHITECTURE) -> bytes:
 
 @cache
 def deny_subvolume_ioctls() -> bytes:
-    """Return instructions that keep a container from creating or altering btrfs subvolumes, and pass on all else."""
+    """Return instructions that deny creating or altering btrfs subvolumes. All other calls fall through."""
     tables = [(pyseccomp.Arch.NATIVE, _AUDIT_ARCHITECTURE[ARCHITECTURE]), _ARCH_32_BIT[ARCHITECTURE]]
     numbers = {machine: next(_numbers(["ioctl"], names)) for names, machine in tables}
     return deny_ioctls(numbers, _SUBVOLUME_IOCTLS, errno_action(EPERM))

@@ -99,7 +99,9 @@ def test_each_config_field_takes_effect(get_value: Any, expected: Any) -> None:
 
 REFUSED = [
     pytest.param({"config": {"Env": {"A": "1"}}}, InvalidArgument, "`Env` is not a list", id="members of other kinds"),
-    pytest.param({"config": {"User": 5}}, InvalidArgument, "`User` is not a text", id="members of other kinds: texts"),
+    pytest.param(
+        {"config": {"User": 5}}, InvalidArgument, "`User` is not a string", id="members of other kinds: texts"
+    ),
     pytest.param({"rootfs": {"type": "cake"}}, InvalidArgument, "unknown type 'cake'", id="`rootfs`"),
     pytest.param({"rootfs": None}, InvalidArgument, "`rootfs`", id="`rootfs`: none"),
     pytest.param({"os": "windows"}, FailedPrecondition, "built for windows", id="`os`"),
