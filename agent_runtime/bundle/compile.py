@@ -103,10 +103,7 @@ def compile_container(
 def _assemble_rootfs(
     w: Writer, spec: Spec, handover: Handover, initial_mounts: InitialMounts, is_directory: frozenset[str]
 ) -> tuple[RootfsWriter, Slot]:
-    """Write the steps that assemble the rootfs, run the hooks and mask paths.
-
-    Return the rootfs writer and the slot of the working directory.
-    """
+    """Write the steps that assemble the rootfs. Return its writer and the slot of the working directory."""
     w.field = "root"
     w.call("umask", 0, label="clear the umask")
     rootfs = initial_mounts.attach(w, handover.slot("rootfs"))

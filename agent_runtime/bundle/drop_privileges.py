@@ -24,9 +24,7 @@ from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Program
 from pyswarm.agent_runtime.kernel.program_format import READY
 
 _RESET_SIGNALS = (13, 25, 32, 33)
-"""Python ignores SIGPIPE and SIGXFSZ, and posix_spawn ignores the two signals reserved for threads.
-
-They would stay ignored across execve.
+"""Signals that would stay ignored across execve: Python ignores SIGPIPE and SIGXFSZ, and posix_spawn ignores 32 and 33.
 """
 _SIG_SETMASK = 2
 _NOT_FOUND_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.EACCES)

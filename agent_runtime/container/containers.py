@@ -75,10 +75,8 @@ class Containers:
         self._default_log_driver = default_log_driver or LogDriver()
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
-        """Create a container and its process, which waits to be started.
-
-        If the container already exists with the same config, return it. A restartable container gets no process until
-        it is started.
+        """Create a container and its process, which waits to be started. If the container already exists with the same
+        config, return it. A restartable container gets no process until it is started.
         """
         check_id(container_id)
         if (existing := self._existing(container_id, config)) is not None:

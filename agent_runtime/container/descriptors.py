@@ -19,10 +19,8 @@ from pyswarm.agent_runtime.volume import SUBPATH_MARK
 from pyswarm.common.procfs import read_mountinfo
 from pyswarm.proto.errors import FailedPrecondition
 
-_HARDENED_FLAGS = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV | n.MOUNT_ATTR_NOEXEC
-_WRITABLE, _READ_ONLY = (
-    struct.pack("=4Q", _HARDENED_FLAGS | more, 0, n.MS_PRIVATE, 0) for more in (0, n.MOUNT_ATTR_RDONLY)
-)
+_HARDENED = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV | n.MOUNT_ATTR_NOEXEC
+_WRITABLE, _READ_ONLY = (struct.pack("=4Q", _HARDENED | more, 0, n.MS_PRIVATE, 0) for more in (0, n.MOUNT_ATTR_RDONLY))
 
 
 def devpts(mount: Mount) -> int:

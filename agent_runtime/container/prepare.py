@@ -57,10 +57,7 @@ _ETC_MOUNT_POINTS = dict.fromkeys(etc_files.NAMES, "")
 
 @dataclass
 class Prepared:
-    """A container that is ready to be cloned.
-
-    `descriptors` are described in `spawner/protocol.py`. Call `close` once they have been sent.
-    """
+    """A container ready to be cloned. Call `close` once its `descriptors` (see `spawner/protocol.py`) are sent."""
 
     spec: Spec
     program: Program

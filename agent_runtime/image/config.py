@@ -17,18 +17,18 @@ _OBJECTS = ("Volumes", "ExposedPorts", "Labels")
 _REMEDY = "Rebuild the image with a tool that follows the OCI image specification."
 
 
-def read_config(data: bytes, image_name: str) -> dict[str, Any]:
+def read_config(data: bytes, image: str) -> dict[str, Any]:
     """Validate and normalise the config of an image that is being added.
 
     Raises InvalidArgument if it is malformed, and FailedPrecondition if it is for another operating system.
     """
-    document = read_json(data, f"the config of {image_name}")
+    document = read_json(data, f"the config of {image}")
     for problem in _problems(document):
-        raise InvalidArgument(f"the config of {image_name} is malformed: {problem}", remedy=_REMEDY)
+        raise InvalidArgument(f"the config of {image} is malformed: {problem}", remedy=_REMEDY)
     system = document.get("os") or "linux"
     if system != "linux":
         raise FailedPrecondition(
-            f"{image_name} is built for {system}, but this node runs linux", remedy="Use a linux image."
+            f"{image} is built for {system}, but this node runs linux", remedy="Use a linux image."
         )
     return normalised(document)
 

@@ -15,10 +15,8 @@ log = get_logger(__name__)
 
 @dataclass(frozen=True)
 class ImageInfo:
-    """Immutable metadata of an image.
-
-    It is read once and cached, because a node that is never pruned can have thousands of images. Later disk corruption
-    therefore does not affect it.
+    """Immutable metadata of an image. It is read once and cached, because a node that is never pruned can have
+    thousands of images. Later disk corruption therefore does not affect it.
     """
 
     listed: pb.Image

@@ -79,7 +79,7 @@ def this_architecture() -> str:
     return _ARCHITECTURES.get(platform.machine(), platform.machine())
 
 
-def follow_indexes(digest: str, documents: Mapping[str, bytes], image_ref: str, platform_name: str = "") -> list[str]:
+def follow_indexes(digest: str, documents: Mapping[str, bytes], image: str, platform_name: str = "") -> list[str]:
     """Search from the document `digest` for the manifest of this machine, or of linux/ARCHITECTURE[/VARIANT].
 
     Return the digests of the indexes that were read, followed by the manifest's. If the last digest is not in
@@ -93,30 +93,26 @@ def follow_indexes(digest: str, documents: Mapping[str, bytes], image_ref: str, 
         digest, depth = pending.pop()
         if digest in indexes:
             continue
-        if digest not in documents or not is_index(
-            index := read_json(documents[digest], f"the manifest of {image_ref}")
-        ):
+        if digest not in documents or not is_index(index := read_json(documents[digest], f"the manifest of {image}")):
             return [*indexes, digest]
         if depth >= INDEX_DEPTH_MAX or len(indexes) >= INDEXES_MAX:
             raise InvalidArgument(
-                f"the indexes of {image_ref} are nested too deeply: the limit is {INDEX_DEPTH_MAX} levels "
+                f"the indexes of {image} are nested too deeply: the limit is {INDEX_DEPTH_MAX} levels "
                 f"and {INDEXES_MAX} indexes",
                 remedy="Name the image by the digest of its manifest.",
             )
         indexes.append(digest)
-        matching, platforms = _matching_entries(index, image_ref, platform_name)
+        matching, platforms = _matching_entries(index, image, platform_name)
         offered |= platforms
         pending += [(entry.digest, depth + 1) for entry in reversed(matching)]
     raise NotFound(
-        f"{image_ref} is not built for linux/{_architecture_and_variant(platform_name)[0]}",
+        f"{image} is not built for linux/{_architecture_and_variant(platform_name)[0]}",
         remedy=f"It is available for {', '.join(sorted(offered))} only.",
         reason=Reason.NO_MATCHING_PLATFORM,
     )
 
 
-def _matching_entries(
-    index: Mapping[str, Any], image_ref: str, platform_name: str
-) -> tuple[list[Descriptor], set[str]]:
+def _matching_entries(index: Mapping[str, Any], image: str, platform_name: str) -> tuple[list[Descriptor], set[str]]:
     """Return the entries that match a platform, best first, and all platforms in the index."""
     architecture, requested_variant = _architecture_and_variant(platform_name)
     preferred = (*([requested_variant] if requested_variant else []), *_VARIANTS.get(architecture, ()))
@@ -132,7 +128,7 @@ def _matching_entries(
                 matching.append(((not target, rank), entry))
         return [_descriptor(entry) for _, entry in sorted(matching, key=itemgetter(0))], offered
     except _MALFORMED as error:
-        raise InvalidArgument(f"the index of {image_ref} is malformed: {error!r}") from error
+        raise InvalidArgument(f"the index of {image} is malformed: {error!r}") from error
 
 
 def _architecture_and_variant(platform_name: str) -> tuple[str, str]:
@@ -140,19 +136,17 @@ def _architecture_and_variant(platform_name: str) -> tuple[str, str]:
     return architecture or this_architecture(), variant
 
 
-def read_manifest(data: bytes, image_ref: str) -> Manifest:
+def read_manifest(data: bytes, image: str) -> Manifest:
     """Return an image manifest. Raises InvalidArgument, and FailedPrecondition for the obsolete schema 1."""
-    document = read_json(data, f"the manifest of {image_ref}")
+    document = read_json(data, f"the manifest of {image}")
     if document.get("schemaVersion") != 2:
-        raise FailedPrecondition(
-            f"the manifest of {image_ref} is of an unsupported schema", remedy="Push the image again."
-        )
+        raise FailedPrecondition(f"the manifest of {image} is of an unsupported schema", remedy="Push the image again.")
     try:
         return Manifest(
             _descriptor(document["config"]), tuple(_descriptor(entry) for entry in document["layers"] or ())
         )
     except _MALFORMED as error:
-        raise InvalidArgument(f"the manifest of {image_ref} is malformed: {error!r}") from error
+        raise InvalidArgument(f"the manifest of {image} is malformed: {error!r}") from error
 
 
 def _descriptor(entry: Mapping[str, Any]) -> Descriptor:
@@ -168,8 +162,8 @@ def chain_ids(diff_ids: Sequence[str]) -> list[str]:
     return chain
 
 
-def diff_ids(config: Mapping[str, Any], image_ref: str) -> list[str]:
+def diff_ids(config: Mapping[str, Any], image: str) -> list[str]:
     try:
         return [check_digest(diff_id) for diff_id in config["rootfs"]["diff_ids"] or ()]
     except _MALFORMED as error:
-        raise InvalidArgument(f"the config of {image_ref} lists no layers") from error
+        raise InvalidArgument(f"the config of {image} lists no layers") from error

@@ -19,7 +19,7 @@ else:
     HAS_NATIVE = True
 
 Call = tuple[int | bytes, ...]
-"""The call's number, the smallest result that counts as success, a tolerated errno (0 for none), then its arguments."""
+"""The call's number, its smallest successful result, a tolerated errno (0 for none), and its arguments."""
 
 _FIRST_RESULT = 1 << 62
 """Argument values from this one up refer to the result of an earlier call."""

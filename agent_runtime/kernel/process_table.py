@@ -21,9 +21,8 @@ _CONSOLE_MAJOR = 4
 
 @dataclass(frozen=True)
 class ProcessInfo:
-    """One process. `started_at` is in seconds since the epoch, and `cpu_seconds` is user plus system time.
-
-    `terminal` is "?" if there is none, and `state` is in the format of ps, such as "Ss+".
+    """One process. `started_at` is in seconds since the epoch, `cpu_seconds` is user plus system time, `terminal` is
+    "?" if there is none, and `state` is in the format of ps, such as "Ss+".
     """
 
     pid: int

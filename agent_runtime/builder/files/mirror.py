@@ -74,10 +74,7 @@ async def _sync(directory: Path, entries: list[_Entry], request: ClientRequest) 
 
 
 def _update_tree(index: Path, files: Path, entries: Sequence[_Entry]) -> list[int] | None:
-    """Remove outdated entries and create the missing ones as empty files.
-
-    Return the indexes of the created entries, or None if the tree was already up to date.
-    """
+    """Remove outdated entries and add empty new ones. Return the new entries' indexes, or None if nothing changed."""
     previous = _read_index(index)
     if previous == entries:
         return None

@@ -249,10 +249,7 @@ def sha256_of(file: Path) -> str:
 
 
 def unpack_once(file: Path, cache: Path, staging: Path, fallback_name: str) -> str:
-    """Unpack an archive into `cache/files` unless it is already there, and return a string that identifies it.
-
-    `staging` is an empty directory that is filled first and then renamed.
-    """
+    """Unpack an archive into `cache/files` via the empty `staging`, unless it is already there. Return its identity."""
     identity, marker = f"{sha256_of(file)} {fallback_name}", cache / "unpacked"
     # The files are not fsynced, so the marker is only valid until the next reboot.
     marker_content = os.fsencode(f"{machine_identity()} {identity}")

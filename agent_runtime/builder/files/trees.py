@@ -112,10 +112,7 @@ def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None
 
 
 def chown_to_root(directory: Path, *, evens_modes: bool = False) -> None:
-    """Chown a whole tree to root.
-
-    If `evens_modes` is true, each mode becomes 0644 or 0755, depending on the owner's execute bit, as in git.
-    """
+    """Chown a tree to root. `evens_modes` sets modes to 0755 for executables and 0644 otherwise, as in git."""
     for path, directories, files, parent in os.fwalk(directory):
         for name in (*directories, *files, *["."] * (path == str(directory))):
             status = os.lstat(name, dir_fd=parent)

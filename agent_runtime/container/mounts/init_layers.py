@@ -17,10 +17,7 @@ from pyswarm.agent_runtime.bundle import etc_files
 
 
 class _EtcMetadata(NamedTuple):
-    """The properties of an image's /etc that its init layer must match.
-
-    Overlayfs takes a directory's owner and mode from the uppermost layer.
-    """
+    """What an init layer must copy from the image's /etc: overlayfs shows the uppermost layer's owner and mode."""
 
     mode: int
     uid: int

@@ -54,10 +54,7 @@ class KeyedLocks:
 
 @dataclass(frozen=True)
 class Pulled:
-    """The result of a pull. `digest` is the manifest's digest.
-
-    `resolved_digest` is what the reference resolves to, which is either the same or the digest of an index.
-    """
+    """`digest` is the manifest's digest. `resolved_digest` is what the reference resolves to, which may be an index."""
 
     digest: str
     resolved_digest: str

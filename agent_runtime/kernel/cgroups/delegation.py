@@ -31,10 +31,8 @@ def find_parent(configured: str, layout: Layout, delegation_file: Path) -> Cgrou
 
 
 def choose_parent(configured: str, delegated: str, *, is_occupied: bool) -> CgroupParent:
-    """Choose the parent cgroup, which all containers share (pure).
-
-    While containers that predate the systemd unit still exist, new containers use their parent. An explicitly
-    configured parent is always used.
+    """Choose the parent cgroup, which all containers share (pure). While containers that predate the systemd unit still
+    exist, new containers use their parent. An explicitly configured parent is always used.
     """
     if not delegated or is_occupied or configured != DEFAULT_SETTINGS.cgroup_parent:
         return CgroupParent(configured)

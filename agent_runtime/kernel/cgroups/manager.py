@@ -76,10 +76,8 @@ class CgroupPaths:
 
 @dataclass(frozen=True)
 class Cgroups:
-    """Manages all containers' cgroups under `parent`, a relative path such as `pyswarm`.
-
-    `given` is the prefix of `parent` that systemd has delegated; systemd enables the controllers above it
-    (delegation.py).
+    """Manages all containers' cgroups under `parent`, a relative path such as `pyswarm`. `given` is the prefix of
+    `parent` that systemd has delegated; systemd enables the controllers above it (delegation.py).
     """
 
     layout: Layout

@@ -93,10 +93,7 @@ def read_usage(cgroups: Cgroups, name: str) -> Usage:
 
 
 def read_usages(files: UsageFiles, containers: Sequence[tuple[str, bytes]]) -> list[Usage]:
-    """Return the containers' usage, without limits and pressure. Raises OSError.
-
-    `containers` holds each container's name and the content of its CPU time file.
-    """
+    """Return the usage, without limits and pressure, for each (name, CPU time file content) pair. Raises OSError."""
     texts = _read_texts(files.counters, [files.from_parent(name) for name, _ in containers])
     return [
         parse_usage({files.clock[1]: clock, **contents}, block_io)

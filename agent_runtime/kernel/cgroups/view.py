@@ -18,10 +18,8 @@ _VISIBLE_CONTROLLERS = ("memory", "cpu", "cpuacct", "pids")
 
 @dataclass(frozen=True)
 class CgroupView:
-    """`mount_points` is the directory that holds the mount points.
-
-    Both mappings are keyed by mount point name. `directories` holds the parents of per-container cgroups, and `shared`
-    holds the cgroups that all containers share.
+    """`mount_points` is the directory that holds the mount points. `directories` maps a mount point's name to the
+    parent of the per-container cgroups, and `shared` maps it to a cgroup that all containers share.
     """
 
     mount_points: Path
