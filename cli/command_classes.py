@@ -63,9 +63,10 @@ class CommandGroup(click.Group):
 
 
 def without_separator(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> tuple[str, ...]:
-    """A callback for the command in `exec TARGET -- COMMAND`, as kubectl users write it.
+    """A Click callback that strips the `--` from `exec TARGET -- COMMAND`, which kubectl users write.
 
-    Click stops parsing at the target. Not for `run`, where `--` after the image is an argument of its entrypoint.
+    Click leaves it in, because it stops parsing at the target. `run` does not use this callback: there, a `--` after
+    the image is an argument of the entrypoint.
     """
     if ctx.resilient_parsing or "--" not in words:
         return words

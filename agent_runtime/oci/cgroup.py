@@ -249,5 +249,5 @@ def _enable_controllers(directory: Path) -> None:
             except OSError as error:
                 raise FailedPrecondition(
                     f"cannot enable the controller {name} in {directory}: {os.strerror(error.errno or 0)}",
-                    remedy="Give another linux.cgroupsPath: a v2 cgroup with processes cannot have children with limits.",
+                    remedy="Give another linux.cgroupsPath: a v2 cgroup with processes cannot limit its children.",
                 ) from error

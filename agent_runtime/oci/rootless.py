@@ -43,9 +43,7 @@ def is_ordinary_user() -> bool:
 
 
 def is_root_in_user_namespace() -> bool:
-    """Whether we are root only inside an ordinary user's namespace, as under rootless podman, and therefore cannot
-    write to /run.
-    """
+    """Whether we are root only in an ordinary user's namespace (rootless podman), and so cannot write to /run."""
     return in_user_namespace() and bool(os.environ.get("XDG_RUNTIME_DIR"))
 
 

@@ -148,7 +148,7 @@ class StateRoot:
         temporary.rename(temporary.with_name("state.json"))
 
     def load(self, container_id: str) -> Container:
-        """Return a container's state. Raises NotFound if it does not exist, or if another process is still creating it."""
+        """Return a container's state. Raises NotFound if it does not exist or is still being created."""
         try:
             if not is_id(container_id):
                 raise FileNotFoundError

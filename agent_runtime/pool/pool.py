@@ -121,7 +121,7 @@ class Pool:
             await self.on_disk("grow the volume pool", self._ensure_space, extra_bytes)
 
     async def ensure_metadata_space(self) -> None:
-        """Grow the pool if btrfs is short of metadata space. Call before operations that must succeed in a full pool."""
+        """Grow the pool if btrfs lacks metadata space. Call before operations that must succeed in a full pool."""
         if await self.open():
             async with self._growing:
                 await self.on_disk("grow the volume pool", self.storage.grow_for_metadata)

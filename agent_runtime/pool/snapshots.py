@@ -26,9 +26,7 @@ class _Snapshot(NamedTuple):
 
     @property
     def unfinished(self) -> Path:
-        """The temporary path. It is next to the destination, because a read-only subvolume cannot be moved to another
-        directory.
-        """
+        """A temporary path beside the destination: a read-only subvolume cannot be moved to another directory."""
         return self.destination.with_name(UNFINISHED + self.destination.name)
 
 

@@ -45,9 +45,7 @@ class _Paused(NamedTuple):
 
 
 class VolumeFreezer:
-    """Pauses containers. Freezes that share a container run sequentially, so that one cannot thaw it while the other
-    still needs it frozen.
-    """
+    """Freezes that share a container run sequentially, so that one cannot thaw it while the other needs it frozen."""
 
     def __init__(self, parts: RuntimeComponents, *, seconds_max: float = FREEZE_SECONDS_MAX) -> None:
         self._inventory = parts.inventory
@@ -123,9 +121,7 @@ class VolumeFreezer:
         return [entry for entry in self._inventory if _task_id(entry) in task_ids]
 
     async def _wait_for_stops(self, names: frozenset[str]) -> None:
-        """Wait for containers that are stopping: if they were frozen, they would be killed when their grace period
-        ends.
-        """
+        """Wait for stopping containers: if frozen, they would be killed when their grace period ends."""
         for entry in self._containers_to_freeze(names):
             if entry.is_stopping:
                 await entry.ended.wait()

@@ -62,9 +62,7 @@ class MountedVolumes:
         return {name: origin for name, origin in origins.items() if origin.is_mounted}
 
     def adopt(self, running: Mapping[str, Iterable[types.Mount]]) -> None:
-        """Adopt a previous daemon's mounts. `running` has the mounts of each running container; all other volumes are
-        unmounted.
-        """
+        """Keep the mounts that the `running` containers use from a previous daemon, and unmount the rest."""
         for container_id, mounts in running.items():
             for name in self.volumes_to_mount(mounts):
                 self._holders[name].add(container_id)
@@ -75,7 +73,7 @@ class MountedVolumes:
                 self._start_operation(name, partial(self._unmount, name))
 
     async def hold(self, container_id: str, mounts: Iterable[types.Mount]) -> None:
-        """Create a container's volumes, and keep them mounted until `release`. Raises SwarmError, after releasing them."""
+        """Create a container's volumes and keep them mounted until `release`. On SwarmError, all are released."""
         mounts = list(filterfalse(self._volumes.is_in_pool, mounts))
         try:
             for mount in mounts:

@@ -57,7 +57,7 @@ class TargetBackupsClient:
         return [file async for batch in batches for file in batch.files]
 
     def read_file(self, selector: pb.BackupSelector, path: str) -> AsyncIterator[pb.BackupFileChunk]:
-        """Stream a file. There is no deadline, as a file can have any size; the leader times out if the target stalls."""
+        """Stream a file of any size, without a deadline. The leader times out if the backup target stalls."""
         return aiter(self._stub.ReadBackupFile(pb.BackupPath(backup=selector, path=path)))
 
     async def set_protection(self, selector: pb.BackupSelector, *, is_protected: bool) -> list[pb.TargetBackup]:

@@ -55,9 +55,7 @@ def builder_of(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
 async def build_image(
     settings: Settings, request: pb.BuildRequest, offered: Offered, hear: Callable[[pb.BuildOutput], None]
 ) -> pb.BuildResult:
-    """Run a build, and pass its progress messages to the callback `hear`. There is no deadline, because build steps can
-    take any time.
-    """
+    """Run a build, passing its progress messages to the callback `hear`. The call has no deadline."""
     async with runtime_channel(settings, starts=True) as channel, AsyncExitStack() as exit_stack:
         responder = _Responder(settings, offered, exit_stack)
         exit_stack.callback(responder.end)

@@ -32,7 +32,7 @@ _STOP_TIMEOUT_SECONDS = 90.0
 
 
 class ContainersClient:
-    """Changes to a standalone container go through the worker, which manages it."""
+    """Calls the runtime. Changes to a standalone container go through the worker instead, which manages it."""
 
     def __init__(self, channel: Any, settings: Settings) -> None:
         self._settings = settings
@@ -44,7 +44,7 @@ class ContainersClient:
         return [_container(message) for message in response.containers]
 
     async def listed(self, filters: Filters | None = None, *, with_stopped: bool = True) -> list[StoredContainer]:
-        """Return the matching containers, with the worker's data about them: ports, and pending restarts."""
+        """List the matching containers, including the ports and pending restarts that only the worker knows."""
         filters = await resolve_bounds(filters or Filters(), self.find)
         containers, images = await self.snapshot(filters)
         matching = container_list.filter_containers(containers, images, filters, include_all=with_stopped)

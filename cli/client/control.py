@@ -52,7 +52,7 @@ class ControlClient:
         return _decode_for_update(await self._stub.GetCluster(request, timeout=CALL_TIMEOUT_SECONDS), Cluster)
 
     def trust_roots(self, bundle_pem: str) -> None:
-        """Make a context trust the roots in a response, so that it can reconnect after the rotation that it started."""
+        """Add these root CAs to the context's trusted ones, so that it can reconnect after a root rotation."""
         if (trust_roots := getattr(self.channel, "trust_roots", None)) is not None:
             trust_roots(bundle_pem)
 
@@ -128,7 +128,7 @@ class ControlClient:
         return rows[0]
 
     async def create_service(self, spec: ServiceSpec, *, logins: Mapping[str, Login] | None = None) -> Service:
-        """`logins` are keyed by registry. The service stores the one for its image, and nodes pull with it."""
+        """Create a service. `logins` are keyed by registry; the service stores the login for pulling its image."""
         request = pb.CreateServiceRequest(spec=to_message(spec, types_pb2.ServiceSpec), logins=_login_messages(logins))
         return from_message(await self._stub.CreateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
@@ -216,7 +216,7 @@ class ControlClient:
     # -- registry logins
 
     async def set_registry_login(self, registry: str, login: Login) -> bool:
-        """Store the whole cluster's login for a registry; return whether it was verified there."""
+        """Store a cluster-wide login for a registry, and return whether the registry verified it."""
         request = pb.SetRegistryLoginRequest(registry=registry, login=to_message(login, runtime_pb2.RegistryLogin))
         with _requiring_login_support():
             return (await self._stub.SetRegistryLogin(request, timeout=CALL_TIMEOUT_SECONDS)).is_verified

@@ -68,7 +68,7 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
 async def drain_volumes(
     paths: NodePaths, node: NodeRecord, volumes: Sequence[str], *, stops_tasks: bool, say: Callable[[str], None]
 ) -> Sequence[str]:
-    """After `drain`, wait for as long as cluster volumes are being moved off this node. Return those that stay."""
+    """After `drain`, wait while cluster volumes are being moved off this node. Return the volumes that remain."""
     if is_refused_as_duplicate(paths):
         return ()  # they belong to the original node
     pool, now = open_manager_pool(paths, node), asyncio.get_running_loop().time

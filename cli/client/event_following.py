@@ -26,9 +26,10 @@ def _always(_: object) -> bool:
 async def follow_events(
     ask: Callable[[float], AsyncIterator[E]], *, since: float, now: float, is_event: Callable[[E], bool] = _always
 ) -> AsyncIterator[E]:
-    """Yield the events of `ask` from `since` on (0: from now). Raises Unavailable if reconnecting fails for too long.
+    """Yield events from `since` on (0: from now). `ask` opens the stream at a given time.
 
-    Messages for which `is_event` is false are notices; they are not deduplicated.
+    Messages for which `is_event` is false are notices, and are not deduplicated. Raises Unavailable if reconnecting
+    fails for too long.
     """
     retry, last_at, delivered = ReconnectPolicy(may_be_silent=True), 0.0, set[bytes]()
     start = since

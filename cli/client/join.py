@@ -16,7 +16,7 @@ REPLY_TIMEOUT_SECONDS = 300.0
 """Idle timeout for pyswarmd's reply. Release 7de8cba sends nothing while it waits, for up to three minutes."""
 
 KNOCK_SECONDS = 3.0
-"""Allows for a retransmitted SYN, which TCP sends after one second."""
+"""Timeout for probing a manager's port. It allows for a retransmitted SYN, which TCP sends after one second."""
 
 PAUSES = Backoff(first_seconds=0.5, cap_seconds=5.0)
 
@@ -32,7 +32,7 @@ def is_unknown_call(error: SwarmError) -> bool:
 
 
 async def require_recent_supervisor(settings: Settings, *, status_field: str = "labels") -> None:
-    """Raise FailedPrecondition if pyswarmd predates this field of its status, and so the options that came with it."""
+    """Raise FailedPrecondition if pyswarmd's status lacks `status_field`, which shows that it is too old."""
     if status_field not in await ask(settings, "status", timeout_seconds=REPLY_TIMEOUT_SECONDS):
         raise FailedPrecondition(
             "the running pyswarmd is older than this command, and does not support all of its flags",
@@ -91,7 +91,9 @@ def _join_failed(remotes: Sequence[str], reasons: Mapping[str, Unavailable], wai
 
 
 async def _reachable_managers(remotes: Sequence[str]) -> list[str]:
-    """Return the managers that accept a connection. A join attempt costs a process, and ten seconds if it times out."""
+    """Return the managers that accept a connection. This is much cheaper than a join attempt, which starts a process
+    and takes ten seconds to time out.
+    """
     results = await asyncio.gather(*map(_accepts_connection, remotes))
     return [remote for remote, is_reachable in zip(remotes, results, strict=True) if is_reachable]
 

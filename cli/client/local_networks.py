@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1.local_pb2_grpc import LocalAsyncStub, LocalNetworksAsyncStub
 
 CONNECT_SECONDS = 60.0
-"""The worker may have to wait for the managers, and for a lock."""
+"""Timeout for connecting or disconnecting a container. The worker may have to wait for the managers and a lock."""
 
 
 class LocalNetworksClient:

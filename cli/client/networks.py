@@ -33,7 +33,7 @@ class NetworksClient:
 
     @classmethod
     def beside(cls, control: ControlClient) -> "NetworksClient":
-        """Return a client of the same manager."""
+        """Return a client that shares the channel of `control`."""
         return cls(lambda rpc: rpc(control.channel))
 
     async def create(self, spec: NetworkSpec) -> tuple[Network, Sequence[str]]:

@@ -28,7 +28,9 @@ _POLL_SECONDS = 0.02
 
 
 class LiveContainer(Struct, frozen=True):
-    """`address` is what its hostname resolves to. `built_in` is its built-in network, "" if it started on others."""
+    """A container that has not exited. `address` is what its hostname resolves to. `built_in` is `bridge`, `host` or
+    `none` if it started on that network, and otherwise "".
+    """
 
     id: str
     name: str

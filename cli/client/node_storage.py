@@ -11,7 +11,7 @@ from pyswarm.proto.errors import NoLeader, PermissionDenied, SwarmError, Unreach
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
 CONCURRENT_QUERIES: Final = 16
-"""A quarter of the relay's limit for one user, whose other streams count too."""
+"""A quarter of the relay's per-user stream limit, which leaves room for the user's other streams."""
 
 QUERY_TIMEOUT_SECONDS: Final = 70.0
 """Longer than the leader waits for a node, so that the error comes from the leader and names the cause."""

@@ -21,7 +21,7 @@ async def none_if_unknown(call: Awaitable[T]) -> T | None:
 
 @contextmanager
 def requiring_upgraded_managers(message: str, *, alternative: str = "") -> Iterator[None]:
-    """Turn a manager's refusal of an unknown method into FailedPrecondition. `alternative` works without upgrading."""
+    """Turn a manager's "unknown method" error into FailedPrecondition. `alternative` suggests a workaround."""
     try:
         yield
     except PermissionDenied as error:

@@ -24,7 +24,7 @@ from pyswarm.proto.v1 import runtime_pb2
 
 MESSAGE_BYTES_MAX: Final = 256 * 1024
 OPEN_SECONDS_MAX: Final = 60.0
-"""The managers give up much earlier, with a better error. This only bounds a manager that hangs."""
+"""Timeout for opening a stream. It matters only if a manager hangs: managers time out sooner, with a better error."""
 
 _QUEUED_INPUTS_MAX: Final = 4
 _OPEN_METHOD: Final = "/pyswarm.v1.Relay/Open"
@@ -178,7 +178,7 @@ class RelayClient:
 
 @asynccontextmanager
 async def connect_relay(settings: Settings, *, container: str = "") -> AsyncIterator[RelayClient]:
-    """Yield a client. With a context it uses a follower if there is one, to keep the data away from the leader."""
+    """Yield a client. With a context it connects to a follower if possible, to keep stream traffic off the leader."""
     async with connect(settings) as control:
         if settings.context is not None and (await control.info()).is_leader:
             await control.channel.switch_manager()
@@ -208,7 +208,7 @@ def is_service_target(target: str, task: pb.RelayedTask) -> bool:
 
 
 def combine_data(inputs: list[runtime_pb2.ExecInput]) -> Iterator[runtime_pb2.ExecInput]:
-    """Join adjacent data, up to `MESSAGE_BYTES_MAX`: a manager's cost is mostly per message."""
+    """Merge adjacent data messages up to `MESSAGE_BYTES_MAX`: a manager's load depends mostly on their number."""
     pending = b""
     for message in inputs:
         data = message.data

@@ -19,9 +19,9 @@ _CHECK_TIMEOUT_SECONDS = 30.0
 async def unmet_needs(
     control: ControlClient, specs: Sequence[ServiceSpec], *, only_volumes: bool = False
 ) -> Sequence[str]:
-    """Return warnings about the services' log options, and those of the managers."""
-    incomplete = [] if only_volumes else [warning for spec in specs for warning in log_driver_warnings(spec)]
-    return [*incomplete, *await _ask_managers(control, specs, only_volumes=only_volumes)]
+    """Return warnings about the services' log options, and about requirements that no node can meet."""
+    log_warnings = [] if only_volumes else [warning for spec in specs for warning in log_driver_warnings(spec)]
+    return [*log_warnings, *await _ask_managers(control, specs, only_volumes=only_volumes)]
 
 
 async def _ask_managers(control: ControlClient, specs: Sequence[ServiceSpec], *, only_volumes: bool) -> Sequence[str]:
@@ -45,7 +45,7 @@ async def _ask_managers(control: ControlClient, specs: Sequence[ServiceSpec], *,
 async def passed_over(
     control: ControlClient, specs: Sequence[ServiceSpec]
 ) -> tuple[dict[str, tuple[str, ...]], list[str]]:
-    """Return the keys that will be ignored, by service, and the warnings about them. Raises SwarmError."""
+    """Return the Compose keys that the cluster will ignore, by service, and their warnings. Raises SwarmError."""
     stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
     request = needs_pb2.ListPassedOverRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in specs])
     services = (await stub.ListPassedOver(request, timeout=_CHECK_TIMEOUT_SECONDS)).services

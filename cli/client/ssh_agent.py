@@ -49,7 +49,7 @@ def key_in(path: Path) -> Any:
 async def converse(
     agent: Agent, heard: Callable[[], Awaitable[bytes]], say: Callable[[bytes], Awaitable[None]]
 ) -> None:
-    """Serve one connection until `heard` returns no data or either end closes. Raises OSError."""
+    """Serve one agent connection until it closes. `heard` receives data and `say` sends it. Raises OSError."""
     buffer = b""
     async with _open_agent(agent) as send_request:
         while data := await heard():

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class StandaloneClient:
-    """Calls that wait for a grace period, or for volumes to be filled or removed, have no deadline."""
+    """Calls have no deadline if they may wait for a grace period, or for volumes to be populated or removed."""
 
     def __init__(self, channel: Any) -> None:
         self._stub: local_pb2_grpc.LocalAsyncStub = service_stub(channel, pb, "Local")

@@ -40,7 +40,7 @@ async def list_volume_rows(settings: Settings, filters: Filters) -> tuple[list[R
 
 
 class VolumeLookup:
-    """Its methods raise NotFound."""
+    """Looks a volume up on this node first, then in the cluster. Methods raise NotFound if neither has it."""
 
     def __init__(self, settings: Settings, *, only_cluster: bool = False) -> None:
         self._settings = settings
@@ -53,7 +53,7 @@ class VolumeLookup:
                 self._local = {volume.name: volume_json(volume) for volume in await runtime.volumes()}
         if name in self._local:
             return self._local[name]
-        if self._asks_managers():
+        if self._should_query_managers():
             from pyswarm.cli.client.volumes import connect_volumes
             from pyswarm.common.docker_api.cluster_volume_json import cluster_volume_json
 
@@ -63,13 +63,15 @@ class VolumeLookup:
         raise self._not_found(name)
 
     async def remove(self, name: str, *, is_announced: bool) -> str:
-        """Return "" once it is removed, or a warning for a cluster volume with data unless `is_announced`."""
+        """Remove a volume and return "". A cluster volume that has data is removed only if the user was already warned
+        (`is_announced`); otherwise the warning is returned.
+        """
         if not self._only_cluster:
             with suppress(NotFound):
                 async with connect_runtime(self._settings) as runtime:
                     await runtime.remove_volume(name)
                 return ""
-        if self._asks_managers():
+        if self._should_query_managers():
             from pyswarm.cli.client.volumes import connect_volumes
             from pyswarm.cli.view.volumes.removal import removal_notice
 
@@ -81,7 +83,7 @@ class VolumeLookup:
                     return ""
         raise self._not_found(name)
 
-    def _asks_managers(self) -> bool:
+    def _should_query_managers(self) -> bool:
         return self._only_cluster or is_served(self._settings.paths.manager_socket)
 
     def _not_found(self, name: str) -> NotFound:

@@ -15,9 +15,9 @@ from pyswarm.proto.errors import Unavailable
 
 @asynccontextmanager
 async def worker_channel(settings: Settings) -> AsyncIterator[Any]:
-    """Yield a channel to this node's worker, whose runtime is up too. pyswarmd is started if they are not.
+    """Yield a channel to this node's worker, starting pyswarmd unless the worker and the runtime are both running.
 
-    Raises Unavailable after a deadline, FailedPrecondition with --host.
+    Raises Unavailable on timeout, and FailedPrecondition with --host.
     """
     require_local_node(settings)
     await have_served(settings, settings.paths.worker_socket, settings.paths.runtime_socket)

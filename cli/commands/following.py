@@ -22,7 +22,7 @@ class _InterruptedWhileWaiting(Exception):
 
 
 def run_and_follow(command: Coroutine[Any, Any, None], *, status_command: str) -> None:
-    """Run the command. If it is interrupted while waiting, print that the work continues and `status_command`."""
+    """Run the command. If it is interrupted while waiting, say that the work continues and suggest `status_command`."""
     try:
         run(command)
     except _InterruptedWhileWaiting:
@@ -48,7 +48,7 @@ async def follow_unless_detached(
     stack: str = "",
     routed: Collection[str] = (),
 ) -> None:
-    """`routed` names the services whose routes are shown at the end."""
+    """Wait for the services to converge unless `detach` is set, then print the routes of the `routed` services."""
     if routed:
         from pyswarm.cli.commands.routes.deployed import echo_acme_terms, echo_routes
 

@@ -21,7 +21,7 @@ READ_SECONDS_MAX: Final = 3.0
 
 
 async def wait_for_roles(client: ControlClient, changed: Sequence[Node], *, is_leaving: bool) -> dict[str, SwarmError]:
-    """Return, by node id, the errors that need action from the user. Warn of changes that may just be slow.
+    """Wait for the role changes. Return the errors that the user must fix, by node id; slow changes only get a warning.
 
     `changed` has the nodes with their new specs. `is_leaving` means that the connected manager is being demoted.
     """

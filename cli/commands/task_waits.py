@@ -135,7 +135,7 @@ def _without_repeats(notify: Report) -> Report:
 
 
 def _pending_stops(listing: TaskList, active: Sequence[Task], extra_seconds: float) -> RemainingWork | None:
-    """Return how long these tasks may take to stop, and the error if none does; None if there are none."""
+    """Return the timeout for these tasks to stop and the error to raise after it; None if no task is active."""
     if not active:
         return None
     revisions = (listing.revisions.get(task.revision_id) for task in active)

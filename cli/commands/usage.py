@@ -24,7 +24,7 @@ TOP_TASKS: Final = 20
 
 _CLEAR: Final = "\x1b[H\x1b[2J"
 _RESERVED_LINES: Final = 3 + view.NOTES_MAX + 1
-"""The header, the count of rows that are left out, the cursor's line, and the notes."""
+"""Terminal lines not available for rows: the header, the "Showing N of M" line, the cursor's line and the notes."""
 
 _TASK_ORDERS: Final = ("name", "cpu", "memory", "network", "pressure")
 _NODE_ORDERS: Final = ("name", "cpu", "memory", "disk", "pressure")

@@ -34,7 +34,7 @@ async def _identity(settings: Settings) -> tuple[UserSpec, str, str, int]:
     from pyswarm.proto.v1 import users_pb2
 
     async with connect(settings) as client:
-        if settings.context is None:  # GetInfo, because released managers have no WhoAmI
+        if settings.context is None:  # GetInfo, because older managers have no WhoAmI
             info = await client.info()
             return _ROOT, "", info.cluster_id, info.managers
         stub = service_stub(client.channel, users_pb2, "Users")

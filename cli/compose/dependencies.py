@@ -67,7 +67,7 @@ def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Wa
 def without_restart_of_awaited(
     services: Section, specs: Sequence[ServiceSpec], warnings: Warnings
 ) -> list[ServiceSpec]:
-    """Default to Compose's `restart: "no"`, instead of Swarm's policy, for services whose completion is awaited.
+    """Use `restart: "no"` as the default for services that others wait on to complete, as Compose does.
 
     Warns if the file itself asks to restart such a service. `specs` are in the order of the entries.
     """

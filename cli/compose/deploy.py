@@ -186,7 +186,7 @@ def resources_of(parent: Section, container: Section, warnings: Warnings) -> Res
 
 
 def _pids_limit(limits: Section) -> int:
-    """0 and -1 both mean no limit."""
+    """Return the PID limit, or 0 if it is unset. In the file, 0 and -1 both mean no limit."""
     if limits.get("pids") is None:
         return 0
     return max(limits.integer("pids", least=-1), 0) or PIDS_MAX
@@ -264,7 +264,7 @@ def _placement(service: Section, deploy: Section, warnings: Warnings) -> Placeme
 
 
 def _platform_constraints(service: Section) -> tuple[str, ...]:
-    """Compose emulates a foreign `platform` if it can. In a cluster, the service runs on nodes of that platform."""
+    """Turn `platform` into placement constraints. Compose would emulate it, but a cluster picks matching nodes."""
     if service.is_blank("platform"):
         return ()
     platforms = parse_platforms([service.text("platform")])

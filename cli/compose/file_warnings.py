@@ -9,7 +9,7 @@ _MAX_OTHER_SUBJECTS: Final = 8
 
 
 class _Kind(NamedTuple):
-    """The words around a warning's subject. Warnings that differ only in their subject are of the same kind."""
+    """A warning's text before and after its subject. Warnings that differ only in their subject are merged."""
 
     noun: str
     predicate: str

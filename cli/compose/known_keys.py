@@ -13,9 +13,10 @@ from pyswarm.proto.model.spec import SWITCHES
 
 @dataclass(frozen=True)
 class KnownKeys:
-    """Keys of one section. `ignored` maps to the reason, `refused` to the remedy.
+    """The keys of one section. `ignored` maps each key to the reason, and `refused` maps each key to a remedy.
 
-    `harmless` has the values of an ignored or refused key that match the default behaviour. Empty values always do.
+    `harmless` lists the values of such keys that match the default behaviour, and so are accepted. Empty values always
+    are.
     """
 
     supported: frozenset[str]

@@ -118,7 +118,7 @@ def latest_of(
     *,
     is_replaced: Callable[[Iterable[object]], bool] = any,
 ) -> tuple[T, ...]:
-    """Like `latest`, for entries that have several keys, of which `any` or `all` must be in later files."""
+    """Like `latest`, for entries with several keys. `is_replaced` says if `any` or `all` must be overridden."""
     remaining = []
     later: dict[Hashable, set[str]] = {}
     """For each key, the later files that have an entry with it."""

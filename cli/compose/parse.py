@@ -82,7 +82,7 @@ def parse_stack(
     """Return the services of `stack` that `files`, as (name, text), describe together.
 
     `read_text` reads a service's `env_file`. Relative mount paths are resolved from the absolute path `folder`, and are
-    refused without it. A variable that `environment` lacks and `unread` has causes a warning.
+    refused without it. `unread` has the variables of an ignored `.env` file, for warnings.
 
     Raises InvalidStackFile, which names file, line and column, and InvalidArgument for the stack's name.
     """

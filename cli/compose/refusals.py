@@ -38,7 +38,7 @@ _KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     "subnets": ("ipam.config",),
     "ipam_options": ("ipam.options",),
 }
-"""The keys that set a field of a spec, where the last part of the field's path is not the key."""
+"""Maps a spec field's path to the Compose keys that set it, for the fields whose name differs from the key."""
 
 
 @contextmanager
@@ -68,7 +68,7 @@ def _with_position(line: str, document: Table, stack: str) -> str:
 
 
 def _companion_position(service: Node, refusal: Refusal, stack: str) -> FilePosition | None:
-    """Return the position for a field `companions.NAME.FIELD`; that of the companion if it inherits the field."""
+    """Return the position of a field `companions.NAME.FIELD`, or of the companion if the field is inherited."""
     for entry in companion_entries(Section(service, "")) if isinstance(service, Table) else ():
         if refusal.field.startswith(prefix := f"companions.{entry.name}."):
             field = refusal.field.removeprefix(prefix)

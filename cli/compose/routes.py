@@ -28,7 +28,7 @@ _ROUTE_ONLY_KEYS = ROUTE.supported - PORT.all_keys
 
 
 def routes_of(service: Section, secrets: DeclaredPayloads, warnings: Warnings) -> tuple[Route, ...]:
-    """Return the service's routes; a later file replaces those with its hosts and paths. Raises InvalidStackFile."""
+    """Return the routes. A later file overrides a route with the same host and path. Raises InvalidStackFile."""
     path = service.name("ports")
     entries = [(node, read_route(node, path, warnings)) for node in service.items("ports") if is_route(node)]
     routes = []

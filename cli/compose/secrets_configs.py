@@ -70,7 +70,7 @@ def _external(entry: Section) -> tuple[bool, str]:
 
 
 def _ignore_sources(entry: Section, warnings: Warnings) -> None:
-    """Warn instead of failing: a later file often marks a secret as external that the first reads from a file."""
+    """Warn that an external object's content is ignored. This is no error: an override file often sets `external`."""
     for key in (*_SOURCES, "template_driver"):
         if entry.get(key) is not None:
             entry.ignore(key, "an external one keeps its stored content", warnings)
@@ -159,7 +159,7 @@ def declared_name(path: str, kind: PayloadKind, node: Node, key: str, declared: 
 
 
 def is_octal_text(mode: Node) -> bool:
-    """Whether a mode is a string of octal digits, as in `"440"`. Compose reads that of a secret or config as octal."""
+    """Whether a mode is a string of octal digits, such as `"440"`. Compose reads it as octal in secrets and configs."""
     return isinstance(mode, Scalar) and not mode.is_plain and mode.text != "" and not mode.text.strip("01234567")
 
 

@@ -61,7 +61,7 @@ _PATH_ALIASES = {
     f"{_SERVICE}.sidecars.*": _SERVICE,
     f"{_SERVICE}.resources": f"{_SERVICE}.deploy.resources",
 }
-"""A companion's keys have the types of a service's."""
+"""Maps the paths of companions to those of services, because their keys have the same types."""
 _UNTYPED = ("environment", "labels", "sysctls", "extra_hosts", "options", "driver_opts", "ports", "expose", "args")
 """Sections and lists whose entries may be texts or numbers."""
 _REJECTED_BY_DOCKER = frozenset(
@@ -82,7 +82,7 @@ def _node(tree: Node, dollar: str, path: str, key: str = "") -> yaml.Node:
     """`path` leads to the node, with a star for each name that the author chose and each index in a list."""
     path = _PATH_ALIASES.get(path, path)
     if isinstance(tree, Scalar):
-        scalar = _scalar(_typed(tree, path).replace("$", dollar), is_plain=_is_plain(tree, path))
+        scalar = _scalar(_normalized_text(tree, path).replace("$", dollar), is_plain=_is_plain(tree, path))
         if scalar.style and "#" in tree.text and key in COMMANDS:
             scalar.style = '"'  # in a block, lines that begin with # would be read as comments
         return scalar
@@ -109,7 +109,7 @@ def _entries(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
             yield key, depends_on_as_list(value) if subpath == f"{_SERVICE}.depends_on" else value, subpath
 
 
-def _typed(scalar: Scalar, path: str) -> str:
+def _normalized_text(scalar: Scalar, path: str) -> str:
     if _is_boolean_text(scalar, path):
         return scalar.text.lower()
     if path not in _NUMBERS_AND_FLAGS or scalar.is_null:

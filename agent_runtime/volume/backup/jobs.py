@@ -39,7 +39,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _PROCESSES_MAX: Final = 2
-"""The most restic processes per job. Each spends half a second deriving its key, and holds its index in memory."""
+"""The maximum number of restic processes per job. Each takes 0.5 s to derive its key, and holds an index in memory."""
 
 WRITE_SECONDS_MAX: Final = 60.0
 """The longest that a write is assumed to take: a snapshot fully contains any write that began this long before it."""
@@ -226,9 +226,7 @@ def _volume_result(
     backup_id: str = "",
     size_bytes: int = 0,
 ) -> pb.JobVolumeResult:
-    """Build a volume's result. `protected` has the IDs of the protected backups, or is None if the job has not read
-    them.
-    """
+    """Build a volume's result. `protected` has the IDs of protected backups, or is None if they were not read."""
     entries = [
         listed_backup(item, target=job.target_name, is_protected=item.id in (protected or ())) for item in backups
     ]

@@ -48,7 +48,7 @@ class VolumeSwitch:
             )
 
     def seal(self, name: str, seal: Seal) -> None:
-        """Seal a volume, replacing any earlier seal: a volume has only one operation at a time, so that one has ended."""
+        """Seal a volume. An earlier seal is replaced: operations never overlap, so its operation has ended."""
         self.check_sealable(name)
         directory = self._volumes.root / name
         with suppress(FileExistsError):  # the directory exists only once a container has mounted the volume
@@ -65,9 +65,7 @@ class VolumeSwitch:
             sync_directory(directory)
 
     def copy_to_activate(self, name: str, copy_id: str, replaced_copy_id: str) -> Path | None:
-        """Return the copy's directory that `activate` would turn into the volume, or None if the copy is already
-        activated. Raises SwarmError.
-        """
+        """Return the directory that `activate` would turn into the volume; None if already done. Raises SwarmError."""
         source = self._copies.path(copy_id)
         replaced = self._copies.path(replaced_copy_id) if replaced_copy_id else None
         if not path_exists(source):

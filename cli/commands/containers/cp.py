@@ -40,7 +40,7 @@ copy_options = all_of(
 
 
 class Copy(NamedTuple):
-    """What to copy. `source` is in `container` if `is_download`, and otherwise `target` is."""
+    """A copy request. If `is_download`, `source` is a path in the container; otherwise `target` is."""
 
     container: str
     source: str
@@ -225,7 +225,7 @@ async def _unpack(archive: AsyncIterator[bytes], source: str, directory: Path, *
     # GNU tar creates links last, so an archive cannot write through a link that it contains.
     owners = "--same-owner" if keeps_owners else "--no-same-owner"
     command = ("tar", "-xf", "-", "-C", str(directory), "--numeric-owner", owners)
-    with subprocess.Popen(command, stdin=subprocess.PIPE) as process:  # noqa: ASYNC220 - nothing else waits
+    with subprocess.Popen(command, stdin=subprocess.PIPE) as process:  # noqa: ASYNC220 - no other task is running
         assert process.stdin is not None, "stdin is a pipe"
         with suppress(BrokenPipeError), process.stdin as stdin:  # tar prints its own error if it stops reading
             async for chunk in archive:

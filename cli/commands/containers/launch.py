@@ -197,14 +197,14 @@ async def _start_and_stream(
 ) -> AsyncIterator[pb.ExecOutput]:
     """Start the container once attached. Yield its exit only after the worker has released its name and ports."""
     await anext(outputs)
-    until_done = await standalone.watch_for(container.id, "removed" if container.spec.auto_remove else "next-exit")
+    wait_for_exit = await standalone.watch_for(container.id, "removed" if container.spec.auto_remove else "next-exit")
     await standalone.start(container.id)
     try:
         async for output in outputs:
             kind = output.WhichOneof("kind")
             if kind == "end":
                 with suppress(Unavailable):  # the worker was restarted meanwhile; the exit code is known anyway
-                    await until_done()
+                    await wait_for_exit()
             if kind not in STREAMS or kind in streams:
                 yield output
     except Unavailable as error:

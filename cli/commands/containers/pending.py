@@ -24,7 +24,7 @@ from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.paths import NodePaths
 
 WAITING_SECONDS_MAX = 600.0
-"""Allows for a large image on a slow link."""
+"""How long to wait for a task to start: long enough to pull a large image over a slow link."""
 POLL_SECONDS = 0.2
 """The agent has no socket on which to report a failed task, so its journal is polled."""
 
@@ -59,7 +59,7 @@ async def find_when_started(settings: Settings, client: ContainersClient, name: 
 
 
 class AcceptedTask(Struct, frozen=True):
-    """`status` is the one that the task has reached on the node."""
+    """A task that the agent has accepted, with its latest status on this node."""
 
     task: Task
     service_name: str = ""
@@ -99,7 +99,7 @@ def read_accepted_tasks(paths: NodePaths) -> dict[str, AcceptedTask]:
     tasks: dict[str, AcceptedTask] = {}
     decoder = json.Decoder(_JournalEntry)
     for text in texts:
-        with suppress(ValueError):  # the agent is writing this line, or a power cut has torn it
+        with suppress(ValueError):  # the agent is writing this line, or a power failure truncated it
             line = decoder.decode(text)
             if line.accepted is not None:
                 tasks[line.id] = line.accepted

@@ -55,7 +55,7 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
     help="Network for RUN instructions: default, none, host or a network's name",
 )
 @click.option("--no-cache", is_flag=True, help="Do not use cache when building the image")
-@_repeatable("--no-cache-filter", "fresh_stages", metavar="STAGE", help="Do not cache the specified stages")
+@_repeatable("--no-cache-filter", "no_cache_stages", metavar="STAGE", help="Do not cache the specified stages")
 @_repeatable(
     "-o",
     "--output",

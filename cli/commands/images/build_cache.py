@@ -75,7 +75,7 @@ def prune(settings: Settings, everything: bool, filters: Sequence[str], force: b
 
 
 async def cache_records(settings: Settings) -> Sequence[pb.BuildCacheRecord]:
-    """There is no deadline: the runtime walks every file of the contexts and cache mounts."""
+    """List the build cache. There is no deadline: the runtime walks every file of the contexts and cache mounts."""
     try:
         async with runtime_channel(settings) as channel:
             return (await builder_of(channel).ListBuildCache(pb.ListBuildCacheRequest())).records

@@ -23,7 +23,7 @@ PUSH_TIMEOUT_SECONDS = 90.0
 
 @asynccontextmanager
 async def image_offers(settings: Settings, client: ControlClient) -> AsyncIterator[ImageOffers]:
-    """Yield the images that this node can offer the cluster, through any manager. Raises Unavailable."""
+    """Yield a client for pushing this node's images to the cluster, through any manager. Raises Unavailable."""
     # A context is refused: only a node of the cluster can serve an image to it.
     async with runtime_channel(Settings(settings.paths, context=settings.context)) as runtime:
         node = read_node_record(settings.paths.node_file)

@@ -53,7 +53,7 @@ class BuildOptions:
     labels: Sequence[str]
     platforms: Sequence[str]
     no_cache: bool
-    fresh_stages: Sequence[str]
+    no_cache_stages: Sequence[str]
     pull: bool
     network: str
     allow: Sequence[str]
@@ -77,13 +77,13 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
     request, pushes = _request(options, outputs), options.push or any(out.pushes for out in outputs)
     if pushes and not request.tags:
         raise InvalidArgument("cannot push an image without a tag", remedy="Add --tag REGISTRY/NAME.")
-    offered = _collect_inputs(options, request)
+    inputs = _collect_inputs(options, request)
     mode = "quiet" if options.quiet else options.progress
     display = _ProgressDisplay(("tty" if sys.stderr.isatty() else "plain") if mode == "auto" else mode)
     with ExitStack() as files:
         archives = {out: files.enter_context(_archive(out)) for out in outputs if out.destination}
         file_archives = [archive for out, archive in archives.items() if out.kind != "docker"]
-        result = run(_build(settings, request, offered, display, file_archives))
+        result = run(_build(settings, request, inputs, display, file_archives))
         for output, archive in archives.items():
             if output.kind == "local":
                 _unpack(archive, Path(output.destination))
@@ -119,7 +119,7 @@ def _request(options: BuildOptions, outputs: Sequence[flags.Output]) -> pb.Build
         labels=dict(text.partition("=")[::2] for text in options.labels),
         platform=",".join(options.platforms),
         no_cache=options.no_cache,
-        no_cache_stages=[name for text in options.fresh_stages for name in text.split(",")],
+        no_cache_stages=[name for text in options.no_cache_stages for name in text.split(",")],
         pull=options.pull,
         network=options.network if options.network in ("none", "host") else "",
         allows_host_network=bool(options.allow),
@@ -134,8 +134,8 @@ def _request(options: BuildOptions, outputs: Sequence[flags.Output]) -> pb.Build
 
 def _collect_inputs(options: BuildOptions, request: pb.BuildRequest) -> Offered:
     """Return the inputs that the build may request, and declare them in `request`."""
-    offered = _main_context(options, request)
-    directories = dict(offered.directories)
+    inputs = _main_context(options, request)
+    directories = dict(inputs.directories)
     for name, _, source in (text.partition("=") for text in options.contexts):
         if not name or not source:
             raise InvalidArgument(f"invalid --build-context {name}", remedy="Use NAME=DIRECTORY or NAME=ADDRESS.")
@@ -154,7 +154,7 @@ def _collect_inputs(options: BuildOptions, request: pb.BuildRequest) -> Offered:
     request.secrets.extend(secrets)
     request.ssh.extend(agents)
     network = "" if options.network == "default" else options.network
-    return replace(offered, directories=directories, secrets=secrets, agents=agents, network=network)
+    return replace(inputs, directories=directories, secrets=secrets, agents=agents, network=network)
 
 
 def _main_context(options: BuildOptions, request: pb.BuildRequest) -> Offered:
@@ -233,7 +233,7 @@ def _plain_line(line: str) -> str:
 async def _build(
     settings: Settings,
     request: pb.BuildRequest,
-    offered: Offered,
+    inputs: Offered,
     display: _ProgressDisplay,
     archives: Sequence[IO[bytes]],
 ) -> pb.BuildResult:
@@ -246,7 +246,7 @@ async def _build(
 
     try:
         async with asyncio.TaskGroup() as tasks:
-            build_task = tasks.create_task(build_image(settings, request, offered, on_output))
+            build_task = tasks.create_task(build_image(settings, request, inputs, on_output))
             while display.mode == "tty" and not (await asyncio.wait([build_task], timeout=_FRAME_SECONDS))[0]:
                 display.draw()
         return build_task.result()

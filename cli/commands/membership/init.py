@@ -27,7 +27,7 @@ from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PAT
 from pyswarm.proto.model.states import Availability
 
 QUORUM_TIMEOUT_SECONDS = 5.0
-"""How long the managers may take to show that they have a quorum."""
+"""How long to wait for a response that proves that the managers still have a quorum."""
 
 _POSITIVE = click.IntRange(min=1)
 
@@ -241,7 +241,7 @@ def _check_same_listen_address(settings: Settings, address: str) -> None:
 async def _force_new_cluster(
     settings: Settings, addresses: dict[str, Any], changes: dict[str, Any], availability: Availability | None
 ) -> None:
-    """`changes` are fields of the cluster's spec. They are checked first, and written once this manager leads."""
+    """Recover from quorum loss. `changes` to the cluster's spec are validated first, and written after recovery."""
     from pyswarm.common.validation.specs import validate_cluster_spec
     from pyswarm.proto.model.spec import ClusterSpec
 

@@ -139,7 +139,7 @@ async def _join(
 
 
 def _check_token_matches_cluster(settings: Settings, token: str) -> None:
-    """The token's digest identifies the cluster, even after the token's secret has been rotated."""
+    """Check that the token is for this node's cluster. Its root CA digest stays the same when the token is rotated."""
     # Imported late: it loads gRPC.
     from pyswarm.common.rpc.tls import read_certificates
 

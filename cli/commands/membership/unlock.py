@@ -35,7 +35,7 @@ def _read_key() -> str:
     """Read the key; on a terminal, without echo."""
     if _is_terminal():
         return str(click.prompt("Enter unlock key", hide_input=True))
-    return decode_token(sys.stdin.buffer.readline()).rstrip("\ufffd\r")  # a line of UTF-16 ends within a character
+    return decode_token(sys.stdin.buffer.readline()).rstrip("\ufffd\r")  # readline splits a UTF-16 newline in two
 
 
 def _is_terminal() -> bool:

@@ -108,7 +108,7 @@ async def with_container_networks(settings: Settings, details: Json) -> Json:
 
 
 async def _stored_networks(settings: Settings) -> Sequence[Network]:
-    """Inspecting a container works without managers: only the names of its networks are then missing."""
+    """Return the cluster's networks, or none if no manager responds: `container inspect` must still work then."""
     try:
         async with asyncio.timeout(MANAGER_TIMEOUT_SECONDS), connect_networks(settings, from_any_node=True) as client:
             return (await client.networks()).networks

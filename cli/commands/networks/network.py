@@ -184,7 +184,7 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
 
 
 async def _remove(settings: Settings, name: str) -> None:
-    """An id prefix selects a local network only if the cluster has no network with that name."""
+    """Remove a network. An id prefix selects a local network only if no cluster network has that name."""
     local, is_exact = await found_here(settings, name)
     if not is_exact and is_in_a_cluster(settings):
         try:

@@ -29,7 +29,7 @@ POLL_SECONDS: Final = 0.5
 
 
 async def echo_acme_terms(client: ControlClient, services: Collection[str]) -> None:
-    """Print the default CA's terms if these services need it, until it has issued a first certificate."""
+    """Print the default ACME CA's terms of service if these services are about to order the first certificate."""
     routes = RoutesClient(client.channel)
     try:
         is_first = _needs_first_acme_certificate(await routes.routes(), services)

@@ -95,7 +95,7 @@ async def _update(
     detach: bool,
     quiet: bool,
 ) -> None:
-    routed: set[str] = set()
+    routed_services: set[str] = set()
     async with connect(settings) as client:
 
         async def write(name: str) -> Goal:
@@ -107,12 +107,12 @@ async def _update(
             )
             on_written(name)
             if has_new_routes:
-                routed.add(goal.name)
+                routed_services.add(goal.name)
             return goal
 
         goals, failures = await run_for_each(tuple(changes), write)
         try:
-            await follow_unless_detached(client, goals, detach=detach, quiet=quiet, routed=routed)
+            await follow_unless_detached(client, goals, detach=detach, quiet=quiet, routed=routed_services)
         except SwarmError as error:
             failures.append(error)
     echo_each_failure(failures)

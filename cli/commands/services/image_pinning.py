@@ -41,8 +41,9 @@ async def pin_stack_images(
 ) -> tuple[ServiceSpec, ...]:
     """Like `pin_images`, for a stack whose current services are `rows`.
 
-    A service without platforms gets them for its current images only if the nodes' platforms differ and all managers
-    are upgraded: an older leader would let older clients remove them again. Nodes report features only after that.
+    Platforms are added to an existing service that has none only if the nodes' platforms differ and all managers are
+    upgraded: an older leader would let older clients remove them again. Nodes report `features` only once all managers
+    are upgraded, so that serves as the test.
     """
     deployed = [row.service.spec for row in rows]
     all_have_platforms = all(spec.task_template.placement.platforms for spec in deployed)

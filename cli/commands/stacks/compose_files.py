@@ -61,7 +61,7 @@ def relative_reader(files: Sequence[str]) -> Callable[[str], str]:
 
 
 def texts_of(files: Sequence[str]) -> list[tuple[str, str]]:
-    """Return the files as (name, text); standard input can be read once. Raises InvalidStackFile, OSError."""
+    """Read the files as (name, text). Standard input can be read only once. Raises InvalidStackFile, OSError."""
     return [_read_named_text(file) for file in files]
 
 

@@ -1,7 +1,7 @@
 """Adapt a Compose file's networks to what the cluster supports, before a deploy or a plan.
 
-A file that declares no networks ran on every node before networks were supported. Its implicit default network is left
-out if it would keep tasks off a native node. Nodes that use Docker Engine never have overlay networks.
+Before pyswarm had networks, a file that declares none could run on every node. To preserve that, the implicit default
+network is left out if a native node does not support it. Nodes that use Docker Engine never have overlay networks.
 """
 
 from asyncio import sleep
@@ -25,7 +25,7 @@ from pyswarm.proto.model.states import NodeState
 
 POLLS_MAX = 25
 _POLL_SECONDS = 0.2
-"""With POLLS_MAX: how long a node may take from joining to its first session, where it reports overlay support."""
+"""POLLS_MAX polls at this interval give a node that just joined time to report whether it supports overlays."""
 
 _MAX_NODES_LISTED = 5
 _UPGRADING = "some managers run a version without network support"
@@ -72,7 +72,7 @@ async def adapt_networks(client: ControlClient, parsed: StackFile, rows: Sequenc
 
 
 def without_implied_network_on_windows(services: Sequence[ServiceSpec], parsed: StackFile) -> tuple[ServiceSpec, ...]:
-    """Remove the default network from Windows services that name none. `services` have their platforms resolved."""
+    """Remove the default network from Windows services that list no network. Platforms must already be resolved."""
     names = [
         spec.name
         for spec in services
@@ -89,7 +89,7 @@ def without_implied_network_on_windows(services: Sequence[ServiceSpec], parsed: 
 
 
 def _for_windows(spec: ServiceSpec) -> ServiceSpec:
-    """Translated manifests have a host entry for the embedded DNS server, which does not exist without a network."""
+    """Remove a service's networks, and the host entry for the embedded DNS server, which needs a network."""
 
     def without_dns_host(container: ContainerSpec) -> ContainerSpec:
         hosts = tuple(host for host in container.extra_hosts if not host.endswith(f":{EMBEDDED_DNS_ADDRESS}"))
@@ -153,8 +153,8 @@ def _no_overlay_reason(node: Node) -> str:
 def _adapt_to_nodes(parsed: StackFile, unsupported: Sequence[Node], rows: Sequence[ServiceRow]) -> StackFile:
     if not unsupported:
         return parsed
-    placed = [spec for spec in parsed.services if spec.task_template.networks]
-    detached = {spec.name for spec in placed if spec.task_template.networks[0].network_name not in BUILT_IN}
+    with_networks = [spec for spec in parsed.services if spec.task_template.networks]
+    detached = {spec.name for spec in with_networks if spec.task_template.networks[0].network_name not in BUILT_IN}
     if detached:
         echo_stderr(
             f"Warning: network {parsed.networks[0].name} is skipped, so the services cannot resolve each other "
@@ -165,13 +165,13 @@ def _adapt_to_nodes(parsed: StackFile, unsupported: Sequence[Node], rows: Sequen
     # `host` and `none` need no tunnel, only an agent that supports them.
     old_nodes = [node for node in unsupported if node.description.data_path is None]
     networked = _services_with_networks(rows)
-    modes = [s.name for s in placed if s.name not in detached and s.name.casefold() not in networked]
-    if old_nodes and modes:
+    built_in_names = [s.name for s in with_networks if s.name not in detached and s.name.casefold() not in networked]
+    if old_nodes and built_in_names:
         echo_stderr(
-            f"Warning: network_mode is ignored for {', '.join(modes)}: {_no_overlay_reasons(old_nodes)}. Upgrade, and "
-            "deploy again."
+            f"Warning: network_mode is ignored for {', '.join(built_in_names)}: {_no_overlay_reasons(old_nodes)}. "
+            "Upgrade, and deploy again."
         )
-        detached.update(modes)
+        detached.update(built_in_names)
     return _without_networks(parsed, detached)
 
 

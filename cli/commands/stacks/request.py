@@ -111,12 +111,10 @@ def _secret_changed(error: InvalidArgument, request: StackRequest) -> InvalidArg
 
 
 async def adapt_to_node_policies(client: ControlClient, parsed: StackFile) -> StackFile:
-    """Drop the keys that would keep a service off every node, and warn about them.
+    """Drop the Compose keys that no node's policy allows, and warn about them.
 
-    Raises SwarmError; FailedPrecondition if that would drop a security profile.
-
-    Only keys that earlier versions ignored can be left out (`common/specs/formerly_ignored.py`); the leader decides
-    which.
+    Only keys that earlier versions ignored can be dropped (`common/specs/formerly_ignored.py`); the leader decides
+    which. Raises SwarmError; FailedPrecondition if a security profile would be dropped.
     """
     requested = {spec.name: tuple(parts_of(spec.task_template.container_spec)) for spec in parsed.services}
     privileged = [spec for spec in parsed.services if requested[spec.name]]

@@ -1,7 +1,7 @@
 """Forward local TCP connections to a task, and follow that task's replacements.
 
-One control stream holds the forward, and fails when the task or the manager goes away. Each connection has a stream of
-its own, so its errors do not affect the others.
+One control stream keeps the port forward open, and fails when the task or the manager goes away. Each connection has
+its own stream, so its errors do not affect the others.
 """
 
 import asyncio
@@ -33,9 +33,9 @@ from pyswarm.proto.errors import FailedPrecondition, ResourceExhausted, SwarmErr
 from pyswarm.proto.v1.relay_pb2 import RelayedTask
 
 REPLACEMENT_SECONDS_MAX: Final = 600.0
-"""How long the command waits for another task. Allows for a large image on a slow link."""
+"""How long to wait for a replacement task: long enough to pull a large image over a slow link."""
 CONNECTION_WAIT_SECONDS_MAX: Final = 30.0
-"""How long a new connection waits for that task."""
+"""How long a new connection waits for the replacement task."""
 
 _BACKOFF: Final = Backoff(0.1, 2.0)
 _REOPEN_BACKOFF: Final = Backoff(0.1, CONNECTION_WAIT_SECONDS_MAX)

@@ -14,7 +14,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.v1.relay_pb2 import TopTaskResponse
 
 _USER_NAMES = {0: "root"}
-"""Local user names do not apply to the node's uids."""
+"""Only root is shown by name: this machine's user database does not apply to the UIDs of another node."""
 
 
 @click.command(cls=Command, help="Display the running processes of a task on any node.")

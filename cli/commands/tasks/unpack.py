@@ -25,7 +25,7 @@ DEPTH_MAX: Final = 300
 """Deeper than any archive from a runtime, and shallow enough for the recursion that merges directories."""
 _BUFFER_BYTES: Final = 256 * 1024
 _PERMISSION_BITS: Final = 0o777
-"""Without setuid and setgid: the files would give the local user's rights to a container's programs."""
+"""Excludes setuid and setgid, which would let a container's programs run with the local user's rights."""
 _WINDOWS_DEVICE: Final = re.compile(r"(?:CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(?:COM|LPT)[1-9¹²³]) *(?:\.|\Z)", re.I)
 
 Parts = tuple[str, ...]
@@ -87,7 +87,7 @@ async def _extract_in_thread(archive: AsyncIterator[bytes], extractor: "_Extract
 
 
 def _write_to_thread(descriptor: int, data: bytes) -> bool:
-    """Return False if the thread has failed and closed its end. Blocking is harmless: nothing else waits."""
+    """Return False if the thread has failed and closed its end. Blocking is safe: no other task is running."""
     try:
         while data:
             data = data[os.write(descriptor, data) :]

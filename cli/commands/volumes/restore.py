@@ -135,7 +135,9 @@ def _restore_all_lost(settings: Settings, *, to_node: str, only: bool, yes: bool
 def _plan_sets(
     settings: Settings, volumes: list[ManagedVolume], *, to_node: str, only: bool
 ) -> tuple[list[RestorePlan], list[str]]:
-    """Return a plan for each set, and the names of the volumes that cannot be restored. The causes are printed."""
+    """Plan each set of volumes that are mounted together. Also return the names of the volumes that cannot be restored,
+    after printing why.
+    """
     plans, refused, planned_ids = [], [], set[str]()
     for volume in volumes:
         if volume.id in planned_ids:
@@ -190,7 +192,9 @@ def _restore_sets(settings: Settings, plans: list[RestorePlan], *, to_node: str,
 
 
 async def _wait_for_unknown_nodes(client: VolumesClient) -> None:
-    """A restored cluster gives its workers a minute to reconnect, during which their volumes do not count as lost."""
+    """Wait for nodes in the unknown state. After a cluster restore, workers get a minute to reconnect before their
+    volumes count as lost.
+    """
     from pyswarm.cli.progress.waiting import RemainingWork, wait_until
 
     node_names = {report.volume.node_id: report.node for report in await client.reports()}

@@ -176,7 +176,7 @@ def _destination_file(destination: str, path: str) -> Path:
     if not (destination.endswith(("/", os.sep)) or Path(destination).is_dir()):
         return Path(destination)
     name = PurePosixPath(path).name
-    # On Windows, `a\b`, `c:a` and `a:stream` are more than a name.
+    # On Windows, `a\b`, `c:a` and `a:stream` are not plain file names.
     if name in ("", "..") or (sys.platform == "win32" and ("\\" in name or ":" in name)):
         raise InvalidArgument(f"{path!r} does not end in a file name", remedy="Name a file, or give a file as DEST.")
     return Path(destination, name)

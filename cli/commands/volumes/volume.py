@@ -166,7 +166,7 @@ def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
 
 
 def _is_typed_at_a_prompt() -> bool:
-    """Scripts written before this prompt existed must not block on it, even if they run on a terminal.
+    """Whether the user typed this command at a shell prompt. Scripts must not be prompted, even on a terminal.
 
     Only an interactive shell makes a command the leader of a foreground process group in the shell's own session.
     """

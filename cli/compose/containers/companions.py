@@ -162,5 +162,5 @@ def _is_anonymous(mount: Mount) -> bool:
 
 
 def _without_signal(file: FileTarget) -> FileTarget:
-    """The reload signal is meant for the service's program, and might kill a different one."""
+    """Drop the reload signal: it is meant for the service's main program, and might kill a different one."""
     return replace(file, signal="")

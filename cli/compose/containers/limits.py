@@ -33,7 +33,7 @@ def with_container_limits(limits: Resources, container: Section, limits_path: st
 
 
 def _swap_bytes(container: Section, memory_bytes: int) -> int:
-    """`memswap_limit` counts memory and swap together."""
+    """Return the swap limit alone. `memswap_limit` is the sum of memory and swap."""
     if container.text("memswap_limit") == str(_UNLIMITED):
         return _UNLIMITED if memory_bytes else 0
     total_bytes = container.size("memswap_limit")

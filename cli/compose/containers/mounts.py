@@ -157,7 +157,7 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
 
 
 def _creates_source(bind: Section, warnings: Warnings) -> bool:
-    """Earlier releases ignored this key, so any value must be accepted."""
+    """Parse `create_host_path`. Earlier releases ignored this key, so an invalid value is only a warning."""
     try:
         return bind.flag("create_host_path")
     except InvalidStackFile:

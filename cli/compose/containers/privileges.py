@@ -77,7 +77,7 @@ def _reason(error: SwarmError | OSError, service: Section, key: str) -> str:
 
 
 def _lenient_changes(service: Section, read_text: ReadText) -> Iterator[tuple[str, Change, bool]]:
-    """Yield each key that is set, its change, and whether that may select a security profile."""
+    """Yield (key, function that applies it, whether it may select a security profile) for each key that is set."""
     changes: dict[str, Change] = {
         "privileged": lambda c: _with_confinement(c, privileged=service.flag("privileged")),
         "devices": partial(_with_devices, service),
@@ -95,7 +95,7 @@ def _lenient_changes(service: Section, read_text: ReadText) -> Iterator[tuple[st
 
 
 def _namespace(service: Section, key: str) -> str:
-    """Private namespaces are the default."""
+    """Return a namespace mode, or "" for `private`, which is the default."""
     return "" if service.text(key) == "private" else service.text(key)
 
 
@@ -184,7 +184,7 @@ def _tuning(service: Section, tuning: Tuning, warnings: Warnings) -> Tuning:
 
 
 def _microseconds(service: Section, key: str) -> int:
-    """A number without a unit is in microseconds."""
+    """Return a duration in microseconds, which is also the unit of a bare number."""
     has_unit = service.text(key).strip()[-1:].isalpha()
     return round(service.duration(key) * 1e6) if has_unit else service.integer(key, least=-1)
 

@@ -22,7 +22,7 @@ ReadText = Callable[[str], str]
 
 
 class _Variable(NamedTuple):
-    """`ambiguous_file` is the env file that the value came from, if Docker Compose would read another value there."""
+    """A variable. `ambiguous_file` names its env file if Docker Compose would parse a different value from it."""
 
     name: str
     value: str | None

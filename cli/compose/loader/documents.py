@@ -1,7 +1,7 @@
 """Parse the text of a Compose file or of Kubernetes manifests, whether it is YAML or JSON.
 
-Each follows the rules of its own tool. A Compose file is one document without duplicate keys. Manifests are any number
-of documents, and the last of duplicate keys wins, as in kubectl: public charts print such keys.
+A Compose file must be one document without duplicate keys. A manifest file may have any number of documents, and the
+last of duplicate keys wins, as in kubectl, because public Helm charts generate duplicates.
 """
 
 import re
