@@ -24,17 +24,18 @@ BEATS_PER_SECOND_MAX: Final = 250
 
 SLOW_BEATS_PER_SECOND_MAX: Final = 60
 SLOW_PERIOD_SECONDS_MAX: Final = 20.0
-"""The rate limit while heartbeats arrive late, and the longest period that it can cause. The longer period also
-lengthens the agents' timeouts, in every release, so they wait for a slow leader instead of reconnecting.
+"""The limit on the heartbeat rate while heartbeats arrive late, and the longest period that this limit can cause. A
+longer period also lengthens the timeouts of agents of every release, so they wait for a slow leader instead of
+reconnecting.
 """
 
 # -- detecting local stalls
 
 STALL_CHECK_SECONDS: Final = 0.1
 STALL_SECONDS: Final = 0.05
-"""Both sides count towards a timeout only the time in which they were running. The first constant is how often they
-check. A timer that fires late by the second constant means that the process stalled: it was frozen, starved of CPU or
-busy. Messages sent meanwhile may be waiting unread.
+"""Both sides count towards a timeout only the time in which they were running, and check this every
+STALL_CHECK_SECONDS. A timer that fires STALL_SECONDS late means that the process stalled: it was frozen, starved of CPU
+or busy. Messages sent meanwhile may be waiting unread.
 """
 
 
@@ -61,7 +62,7 @@ def grace_seconds(period: float) -> float:
 
 
 def late_seconds(period: float) -> float:
-    """Return how late a heartbeat must be to suggest slow managers: later than a failover can explain."""
+    """Return the delay beyond which a late heartbeat indicates slow managers, because a failover cannot explain it."""
     return heartbeat_timeout_seconds(period, 0) + 1.0
 
 
@@ -88,7 +89,7 @@ RESTART_PERIODS: Final = 6
 """The same limit in configured periods, used if longer: a long period indicates slow machines."""
 
 ANNOUNCEMENT_SECONDS: Final = 1.0
-"""The timeout for that announcement. A longer wait would itself cause the gap that it is meant to excuse."""
+"""The timeout for announcing a shutdown. Waiting longer would only lengthen the gap in the node's heartbeats."""
 
 NEW_LEADER_SECONDS: Final = 2.0
 RECONNECTS_PER_SECOND: Final = 50
@@ -150,7 +151,8 @@ REFUSED_BACKOFF: Final = Backoff(first_seconds=0.5, cap_seconds=600.0)
 """The delay between attempts of a node that the managers refuse, because it was removed."""
 
 DUPLICATE_BACKOFF: Final = Backoff(first_seconds=5.0, cap_seconds=10.0)
-"""The retry delay on a machine that runs a clone of another node's disk. Retries show the leader that it exists."""
+"""The retry delay on a machine that runs a clone of another node's disk. The retries tell the leader about the clone.
+"""
 
 CONNECT_SECONDS: Final = 0.2
 """The timeout of the first connection attempt, up to the manager's handshake."""

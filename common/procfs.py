@@ -45,7 +45,7 @@ class ProcessStat:
 
 
 def read_stat(directory: int | str | os.PathLike[str]) -> ProcessStat | None:
-    """Read the stat file of a pid, or in the /proc directory of a process or thread; None if the process is gone."""
+    """Read the stat file for a pid, or for the /proc directory of a process or thread; None if it has exited."""
     path = f"/proc/{directory}/stat" if isinstance(directory, int) else f"{os.fspath(directory)}/stat"
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)

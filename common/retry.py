@@ -1,6 +1,6 @@
 """Loops that wait: retry a failing call, poll for a condition, or repeat work at an interval.
 
-None has a deadline of its own; callers bound them with `asyncio.timeout` or cancel them. pyswarmd and the DNS server
+They have no deadline, so callers bound them with `asyncio.timeout` or cancel them. pyswarmd and the DNS server
 do not use this module: the source of jitter loads OpenSSL, which their memory budget does not allow.
 """
 

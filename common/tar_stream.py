@@ -2,7 +2,7 @@
 
 `tarfile.TarFile` takes an invalid header for the end of the archive, reads extended headers of any size into memory,
 and has no public hook to change either. So this module walks the headers itself. `tarfile` only decodes them, one entry
-at a time. Decompression and what an entry becomes on disk are up to the caller.
+at a time. The caller decompresses the archive and extracts the entries.
 """
 
 import io
@@ -176,7 +176,7 @@ class _BufferedStream:
         self.position = 0
 
     def next_chunk(self, size: int) -> memoryview:
-        """Return at most `size` bytes, and none only at the end of the stream."""
+        """Return at most `size` bytes. The result is empty only at the end of the stream."""
         buffer = self._buffer or memoryview(self._source.read(_READ_BYTES))
         chunk, self._buffer = buffer[:size], buffer[size:]
         self.position += len(chunk)
@@ -229,12 +229,12 @@ class _HeaderFile:
 def _parse_regular_file(header: bytes) -> tarfile.TarInfo | None:
     """Parse a regular file's header five times faster than tarfile does, skipping the user and group names."""
     try:
-        name, *numbers, written_sum, kind, prefix = _FILE_HEADER.unpack(header)
-        mode, uid, gid, size, mtime, checksum = [int(text.rstrip(b" \0"), 8) for text in (*numbers, written_sum)]
+        name, *numbers, checksum_field, kind, prefix = _FILE_HEADER.unpack(header)
+        mode, uid, gid, size, mtime, checksum = [int(text.rstrip(b" \0"), 8) for text in (*numbers, checksum_field)]
     except (struct.error, ValueError):
         return None
     # The checksum is computed with its own field filled with spaces.
-    if kind != tarfile.REGTYPE or checksum != _byte_sum(header) - sum(written_sum) + len(written_sum) * ord(" "):
+    if kind != tarfile.REGTYPE or checksum != _byte_sum(header) - sum(checksum_field) + len(checksum_field) * ord(" "):
         return None
     name, prefix = name.partition(b"\0")[0], prefix.partition(b"\0")[0]
     entry = tarfile.TarInfo((prefix + b"/" + name if prefix else name).decode("utf-8", "surrogateescape"))
@@ -243,7 +243,10 @@ def _parse_regular_file(header: bytes) -> tarfile.TarInfo | None:
 
 
 def _byte_sum(header: bytes) -> int:
-    """Adler-32 holds one plus the sum of the bytes, modulo 65521, which half a block cannot reach. `sum` is slower."""
+    """Sum the bytes faster than `sum` does.
+
+    The low half of Adler-32 is one plus the sum of the bytes, modulo 65521, and 256 bytes cannot reach that modulus.
+    """
     return (zlib.adler32(header[:256]) & 0xFFFF) + (zlib.adler32(header[256:]) & 0xFFFF) - 2
 
 

@@ -1,7 +1,7 @@
 """The packed form of tasks' usage in a `NodeSample`, and how often samples are taken (pure).
 
 A task is one row of little-endian 32-bit floats, so the leader can join rows as bytes and sum whole columns.
-The row is part of the protocol: further figures need a field of their own in `NodeSample`.
+The row is part of the protocol: any new metric needs its own field in `NodeSample`.
 """
 
 import struct
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from pyswarm.proto.v1 import usage_pb2 as pb
 
 MEAN_SECONDS: Final = 30.0
-"""The window of the `mean_` figures."""
+"""The averaging window of the `mean_` fields."""
 
 SAMPLE_BYTES_MAX: Final = 512 * 1024
 SAMPLE_TASKS_MAX: Final = 5_000
@@ -24,7 +24,7 @@ _PERIOD_SECONDS_MIN: Final = 5.0
 
 
 class TaskRow(NamedTuple):
-    """`has_network` and `has_pressure` are 1 or 0, so their sums count the tasks that have these figures."""
+    """`has_network` and `has_pressure` are 1 or 0, so their sums count the tasks that have these metrics."""
 
     cpu_cores: float = 0.0
     memory_bytes: float = 0.0
@@ -60,7 +60,7 @@ def sample_period_seconds(heartbeat_period_seconds: float) -> float:
 def pack_sample(machine: pb.MachineUsage, *, mean_cpu_cores: float, rows: Mapping[str, TaskRow]) -> bytes:
     """Return a serialized `NodeSample`. `rows` are by task id."""
     task_ids = list(islice(rows, SAMPLE_TASKS_MAX))
-    packed = b"".join([_ROW.pack(*[min(max(0.0, figure), FIGURE_MAX) for figure in rows[id]]) for id in task_ids])
+    packed = b"".join([_ROW.pack(*[min(max(0.0, value), FIGURE_MAX) for value in rows[id]]) for id in task_ids])
     sample = pb.NodeSample(
         machine=machine, mean_cpu_cores=mean_cpu_cores, task_ids=" ".join(task_ids), task_rows=packed
     )
@@ -68,7 +68,7 @@ def pack_sample(machine: pb.MachineUsage, *, mean_cpu_cores: float, rows: Mappin
 
 
 def are_valid_rows(packed: bytes) -> bool:
-    """Whether these are whole rows without a negative, huge, infinite or NaN figure."""
+    """Whether these are whole rows without a negative, huge, infinite or NaN value."""
     return len(packed) % ROW_BYTES == 0 and not packed[3::4].translate(None, _VALID_HIGH_BYTES)
 
 
@@ -77,8 +77,8 @@ def unpack_row(packed: bytes | bytearray, index: int) -> TaskRow:
 
 
 def unpack_columns(packed: bytes | bytearray) -> "dict[str, array[float]]":
-    """Return the figures of all rows by the name of their field in `TaskRow`."""
-    figures = array("f", packed)
+    """Return one column of values for each field of `TaskRow`, keyed by the field's name."""
+    values = array("f", packed)
     if sys.byteorder == "big":
-        figures.byteswap()
-    return {name: figures[position::ROW_WIDTH] for position, name in enumerate(TaskRow._fields)}
+        values.byteswap()
+    return {name: values[position::ROW_WIDTH] for position, name in enumerate(TaskRow._fields)}

@@ -20,7 +20,10 @@ _NO_RECORD: Final = local_pb2.StandaloneContainer()
 
 
 class ContainerView(NamedTuple):
-    """`standalone` is the worker's record. For a task's container it has only networks and ports."""
+    """The runtime's record of a container, with the worker's record (`standalone`).
+
+    For a task's container, the worker's record has only networks and ports.
+    """
 
     container: pb.Container
     standalone: local_pb2.StandaloneContainer = _NO_RECORD

@@ -1,6 +1,6 @@
 """Reword errors to begin with Docker's wording, which scripts match (pure).
 
-Our own message and remedy follow. Errors of a container's start are in `failed_start.py`.
+Our own message and remedy follow. Errors from starting a container are translated in `failed_start.py`.
 """
 
 from collections.abc import Iterable, Mapping

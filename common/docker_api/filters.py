@@ -29,7 +29,7 @@ class Filters:
         return Filters({**self.given, key: (*self.values(key), value)})
 
     def exact(self, key: str, *candidates: str) -> bool:
-        """Whether one of the candidates is among the values."""
+        """Return whether one of the candidates equals one of the filter's values."""
         return key not in self.given or any(candidate in self.given[key] for candidate in candidates)
 
     def begins(self, key: str, *candidates: str) -> bool:

@@ -26,10 +26,10 @@ _MOUNT_FIELDS: Final = ("Binds", "Mounts", "Tmpfs")
 
 
 def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tuple[int, int]) -> Json:
-    """`sent` is the `HostConfig` from the create request, or None if the container was not created through the API."""
-    inner = spec.container_spec
+    """Return `HostConfig`. `sent` is the create request's, or None if the API did not create the container."""
+    container_spec = spec.container_spec
     config = {
-        **_mounts(inner.mounts),
+        **_mounts(container_spec.mounts),
         "ContainerIDFile": "",
         "LogConfig": {"Type": spec.log_driver.name or "json-file", "Config": dict(spec.log_driver.options)},
         "NetworkMode": spec.endpoints[0].network if spec.endpoints and sent is None else "default",
@@ -39,27 +39,32 @@ def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tup
         "VolumeDriver": "",
         "VolumesFrom": list(spec.volumes_from) or None,
         "ConsoleSize": list(spec.console_size or (0, 0)),
-        "CapAdd": list(inner.capability_add) or None,
-        "CapDrop": list(inner.capability_drop) or None,
-        "Dns": list(inner.dns_servers) or None,
-        "DnsOptions": list(inner.dns_options) or None,
-        "DnsSearch": list(inner.dns_search) or None,
-        "ExtraHosts": list(inner.extra_hosts) or None,
-        "GroupAdd": list(inner.groups) or None,
+        "CapAdd": list(container_spec.capability_add) or None,
+        "CapDrop": list(container_spec.capability_drop) or None,
+        "Dns": list(container_spec.dns_servers) or None,
+        "DnsOptions": list(container_spec.dns_options) or None,
+        "DnsSearch": list(container_spec.dns_search) or None,
+        "ExtraHosts": list(container_spec.extra_hosts) or None,
+        "GroupAdd": list(container_spec.groups) or None,
         "Cgroup": "",
         "Links": _links(spec) or None,
-        "OomScoreAdj": inner.oom_score_adj,
+        "OomScoreAdj": container_spec.oom_score_adj,
         "PublishAllPorts": spec.publish_all,
-        "ReadonlyRootfs": inner.read_only,
+        "ReadonlyRootfs": container_spec.read_only,
         "UsernsMode": "",
         "Runtime": "runc",
         "Isolation": "",
-        "Ulimits": [{"Name": limit.name, "Hard": limit.hard, "Soft": limit.soft} for limit in inner.ulimits] or None,
-        **_confinement(inner.confinement or Confinement(), new_privileges=inner.new_privileges),
+        "Ulimits": [{"Name": limit.name, "Hard": limit.hard, "Soft": limit.soft} for limit in container_spec.ulimits]
+        or None,
+        **_confinement(container_spec.confinement or Confinement(), new_privileges=container_spec.new_privileges),
         **_limits(spec),
         **({"KernelMemory": 0, "KernelMemoryTCP": 0} if version < (1, 42) else {}),
     }
-    optional = {"Sysctls": dict(inner.sysctls), "Annotations": dict(spec.annotations), "Init": inner.init}
+    optional = {
+        "Sysctls": dict(container_spec.sysctls),
+        "Annotations": dict(spec.annotations),
+        "Init": container_spec.init,
+    }
     config |= {name: value for name, value in optional.items() if value}
     if sent is not None:
         config = {name: value for name, value in config.items() if name not in _MOUNT_FIELDS} | {"Binds": None}

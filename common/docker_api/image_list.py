@@ -43,7 +43,7 @@ def is_image_name(image: pb.Image, name: str) -> bool:
 
 
 def no_such_image(name: str) -> NotFound:
-    """Clients pull the image when they see this message."""
+    """Return Docker's error for a missing image. Clients pull the image when they see this message."""
     with suppress(InvalidReference):
         name = name if name.startswith("sha256:") else parse_reference(name).familiar
     return NotFound(f"No such image: {name}", remedy="")
@@ -52,7 +52,7 @@ def no_such_image(name: str) -> NotFound:
 def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> list[pb.Image]:
     """Return the matching images, newest first, with only the names that match `reference`.
 
-    Raises InvalidArgument, and NotFound for an image that `before` or `since` names.
+    Raises InvalidArgument, or NotFound if the image in a `before` or `since` filter does not exist.
     """
     dangling = filters.flag("dangling")
     before = min([filters.until(now), *(_created_at(name, images) for name in filters.values("before"))])

@@ -22,7 +22,10 @@ _LOOPBACK: Final = "127.0.0.0/8"
 
 @dataclass(frozen=True, kw_only=True)
 class Machine:
-    """`os_release` is the content of /etc/os-release. `root` is the directory for the node's images and containers."""
+    """Facts about the node's machine.
+
+    `os_release` is the content of /etc/os-release. `root` is the directory for the node's images and containers.
+    """
 
     id: str
     name: str
@@ -57,7 +60,7 @@ def info_json(
         "CPUSet": kernel_support.CPUSET not in runtime.lacks,
         "OomKillDisable": kernel_support.OOM_KILL_DISABLE not in runtime.lacks,
         "IPv4Forwarding": machine.forwards,
-        # Nothing here needs them, and older clients warn when they are false.
+        # pyswarm does not need these settings, but older clients warn when they are false.
         "BridgeNfIptables": True,
         "BridgeNfIp6tables": True,
         **dict.fromkeys(("NFd", "NGoroutines", "NEventsListener"), 0),

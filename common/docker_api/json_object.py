@@ -37,7 +37,10 @@ def _parse_finite_float(text: str) -> float:
 
 
 class JsonObject:
-    """`sent` is the object as received. A missing field reads as empty: "", False, 0, (), {}."""
+    """Typed access to the fields of a JSON object. A missing field reads as empty: "", False, 0, () or {}.
+
+    `sent` is the object as the client sent it.
+    """
 
     def __init__(self, sent: object, path: str = "") -> None:
         self.sent: Mapping[str, Any] = _check_type(sent, dict, path or "the body") or {}

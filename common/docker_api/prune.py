@@ -35,8 +35,9 @@ class VolumeSelection(NamedTuple):
 def select_containers(
     containers: Iterable[ContainerView], images: Images, filters: Filters, *, now: float
 ) -> list[ContainerView]:
-    """A container also has the labels of its image. A task's container that is about to start is kept.
+    """Select stopped containers, except a task's container that is about to start.
 
+    Label filters also match the labels of a container's image.
     Init containers and sidecars stay until their main container has exited: the agent reads its progress from them.
     """
     until, containers = filters.until(now), list(containers)
@@ -115,7 +116,10 @@ def select_networks(
 def build_cache_request(
     filters: Filters, *, everything: bool, keep_bytes: int, now: float
 ) -> build_pb2.PruneBuildCacheRequest:
-    """The cache has no labels. Like dockerd, ignore `label` and `label!`, which `system prune` passes on."""
+    """Return the request to prune the build cache.
+
+    The cache has no labels, so `label` and `label!`, which `system prune` passes on, are ignored as in dockerd.
+    """
     if "until" in filters and "unused-for" in filters:
         raise InvalidArgument('conflicting filters: "until" and "unused-for"', remedy="Give only until.")
     until = filters.until(now, key="unused-for" if "unused-for" in filters else "until")

@@ -2,12 +2,12 @@
 
 import re
 
-_LONG = re.compile(r"[0-9a-f]{64}")
+_FULL_ID = re.compile(r"[0-9a-f]{64}")
 
 
 def shown_id(container_id: str) -> str:
     """Return a standalone container's id unchanged, and the SHA-256 of the id for a task's container."""
-    if _LONG.fullmatch(container_id):
+    if _FULL_ID.fullmatch(container_id):
         return container_id
     import hashlib  # loading OpenSSL would slow down every list command
 

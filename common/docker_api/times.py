@@ -1,4 +1,4 @@
-"""Timestamps and durations in the Docker API's formats. pyswarm uses seconds, and timestamps since the epoch."""
+"""Convert timestamps and durations between the Docker API's formats and the seconds that pyswarm uses."""
 
 import re
 from datetime import UTC, datetime

@@ -1,6 +1,6 @@
-"""The total work that planning one Dockerfile may cause, so that a short file cannot tie up the runtime.
+"""Limit the total work of planning one Dockerfile, so that a short file cannot tie up the runtime.
 
-Limits on single words are not enough: variables, stages and triggers multiply what is written.
+Limits on single words are not enough: variables, stages and ONBUILD triggers can repeat a word many times.
 """
 
 from collections.abc import Collection
@@ -16,7 +16,7 @@ _BYTES_PER_STRING: Final = 32
 
 
 class BudgetExceeded(InvalidDockerfile):
-    """No base image could make the file acceptable, so nothing needs to be pulled before it is refused."""
+    """The Dockerfile exceeds its budget. No base image could change that, so the build fails without pulling one."""
 
 
 class Budget:

@@ -142,7 +142,7 @@ def changed_mode(text: str, mode: int, *, is_directory: bool) -> int | None:
 
 
 class Platform(Struct, frozen=True):
-    """Always Linux."""
+    """A build's target platform. The operating system is always Linux."""
 
     architecture: str
     variant: str = ""

@@ -35,7 +35,7 @@ class Stage(Struct, frozen=True):
 
 
 class Dockerfile(Struct, frozen=True):
-    """`arguments`: the ARG instructions before the first FROM."""
+    """A parsed Dockerfile. `arguments` are the ARG instructions before the first FROM."""
 
     arguments: tuple[Instruction, ...]
     stages: tuple[Stage, ...]

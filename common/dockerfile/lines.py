@@ -21,7 +21,7 @@ _DIRECTIVES = ("syntax", "escape", "check")
 _HEREDOC = re.compile(r"\d*+<<(-?)\s*+([^<]+)")
 _HEREDOC_MARK = re.compile(r"\d*+<<-?")
 _HEREDOC_KEYWORDS = ("ADD", "COPY", "RUN")
-_USE_FILES = "Move scripts and data into files of the context, and COPY them."
+_SIZE_REMEDY = "Move scripts and data into files of the context, and COPY them."
 
 
 class Heredoc(Struct, frozen=True):
@@ -69,7 +69,7 @@ def read_lines(text: str, file: str = "Dockerfile") -> Lines:
             f"{file} is longer than {BYTES_MAX >> 20} MiB", remedy="Check that the file is a Dockerfile."
         )
     if text.count("\n") > LINES_MAX:
-        raise InvalidDockerfile(f"{file} has more than {LINES_MAX:,} lines", remedy=_USE_FILES)
+        raise InvalidDockerfile(f"{file} has more than {LINES_MAX:,} lines", remedy=_SIZE_REMEDY)
     rows = text.removeprefix("\ufeff").split("\n")
     if not rows[-1]:
         rows.pop()
@@ -88,13 +88,13 @@ def read_lines(text: str, file: str = "Dockerfile") -> Lines:
         if has_gap:
             warnings.append(f"{file}:{start + 1}: an empty line continues the instruction")
         if len(written) > INSTRUCTION_CHARACTERS_MAX:
-            raise place.error(f"the instruction is longer than {INSTRUCTION_CHARACTERS_MAX:,} characters", _USE_FILES)
+            raise place.error(f"the instruction is longer than {INSTRUCTION_CHARACTERS_MAX:,} characters", _SIZE_REMEDY)
         if len(instructions) == INSTRUCTIONS_MAX:
-            raise place.error(f"the file has more than {INSTRUCTIONS_MAX:,} instructions", _USE_FILES)
+            raise place.error(f"the file has more than {INSTRUCTIONS_MAX:,} instructions", _SIZE_REMEDY)
         instruction = _instruction(written, place, escape)
         word_count += len((instruction.trigger or instruction).values) + len((instruction.trigger or instruction).flags)
         if word_count > WORDS_MAX:
-            raise place.error(f"the instructions up to here have more than {WORDS_MAX:,} arguments", _USE_FILES)
+            raise place.error(f"the instructions up to here have more than {WORDS_MAX:,} arguments", _SIZE_REMEDY)
         heredocs, index = _heredocs(instruction, rows, index, escape)
         if instruction.keyword == "RUN" and any("\r\n" in heredoc.written for heredoc in heredocs):
             warnings.append(
@@ -122,7 +122,7 @@ def _directives(rows: Sequence[str], file: str) -> dict[str, tuple[str, SourceLo
 
 
 def _join_continuations(rows: Sequence[str], index: int, escape: str) -> tuple[str, int, bool]:
-    """Return the instruction that starts at a row, the next row, and whether it contains an empty line."""
+    """Return the instruction at row `index`, the index of the next row, and whether it spans an empty line."""
     first = rows[index].rstrip("\r").lstrip()
     part, continues = _strip_continuation("" if first.startswith("#") else first, escape)
     parts, has_gap = [part], False
@@ -163,7 +163,7 @@ def heredoc_name(word: str) -> str:
 def _heredocs(
     instruction: Instruction, rows: Sequence[str], index: int, escape: str
 ) -> tuple[tuple[Heredoc, ...], int]:
-    """Return the heredocs that an instruction begins, and the row after the last."""
+    """Return the instruction's heredocs, and the index of the first row after them."""
     effective = instruction.trigger or instruction
     if effective.keyword not in _HEREDOC_KEYWORDS or effective.is_json or "<<" not in instruction.written:
         return (), index

@@ -4,7 +4,7 @@ from msgspec import Struct
 
 from pyswarm.proto.errors import InvalidArgument
 
-_SHOWN_CHARACTERS = 160
+_EXCERPT_CHARACTERS = 160
 
 
 class InvalidDockerfile(InvalidArgument):
@@ -21,8 +21,8 @@ class SourceLocation(Struct, frozen=True):
     def show(self, message: str, word: str = "") -> str:
         """Format a message with file, line, column and a caret under `word`, or under the keyword if it is absent."""
         row, column = self._find(word)
-        start = max(0, column - _SHOWN_CHARACTERS // 2)
-        text = self.texts[row][start : start + _SHOWN_CHARACTERS].replace("\t", " ")
+        start = max(0, column - _EXCERPT_CHARACTERS // 2)
+        text = self.texts[row][start : start + _EXCERPT_CHARACTERS].replace("\t", " ")
         number = str(self.line + row)
         caret = " " * (column - start) + "^"
         return f"{self.file}:{number}:{column + 1}: {message}\n {number} | {text}\n {' ' * len(number)} | {caret}"

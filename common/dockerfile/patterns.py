@@ -1,7 +1,7 @@
 """Match path patterns: those of `.dockerignore`, of `--exclude`, and of the sources of COPY.
 
 The syntax is Go's: `*`, `?`, `[a-z]` and `[^a]` within a name, and `**` for any number of directories. A tree is
-matched name by name while it is walked, so a file costs only the patterns that can still match it.
+matched name by name while it is walked, so each file is tested only against patterns that can still match.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -15,10 +15,10 @@ PATTERNS_MAX = 10_000
 PATTERN_CHARACTERS_MAX = 4096
 IGNORE_FILE_CHARACTERS_MAX = 1024 * 1024
 STEPS_PER_PATH_MAX = 5000
-"""How many patterns may be tried on a path on average, once the first `_FREE_STEPS` are used up."""
+"""How many patterns may be tried on a path on average, once the first `_INITIAL_STEPS` are used up."""
 
-_FREE_STEPS = 500_000
-_FEWER_PATTERNS = "Name directories instead of their files, and use `**` only where it is needed."
+_INITIAL_STEPS = 500_000
+_LIMIT_REMEDY = "Name directories instead of their files, and use `**` only where it is needed."
 _ANY_DEPTH = "**"
 Children = Callable[[str], Iterable[tuple[str, bool]]]
 """Lists a directory ("" is the root) as (name, is a directory) pairs."""
@@ -56,7 +56,7 @@ def ignore_patterns(text: str) -> list[str]:
         )
     if len(text) > IGNORE_FILE_CHARACTERS_MAX:
         raise InvalidArgument(
-            f".dockerignore is longer than {IGNORE_FILE_CHARACTERS_MAX:,} characters", remedy=_FEWER_PATTERNS
+            f".dockerignore is longer than {IGNORE_FILE_CHARACTERS_MAX:,} characters", remedy=_LIMIT_REMEDY
         )
     patterns: list[str] = []
     lines = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n").split("\n")
@@ -65,7 +65,7 @@ def ignore_patterns(text: str) -> list[str]:
             continue
         if len(line) > PATTERN_CHARACTERS_MAX or len(patterns) == PATTERNS_MAX:
             limits = f"{PATTERNS_MAX:,} patterns of at most {PATTERN_CHARACTERS_MAX:,} characters each"
-            raise InvalidArgument(f".dockerignore:{number}: the limit is {limits}", remedy=_FEWER_PATTERNS)
+            raise InvalidArgument(f".dockerignore:{number}: the limit is {limits}", remedy=_LIMIT_REMEDY)
         patterns.append(line.strip())
     return patterns
 
@@ -82,13 +82,13 @@ class State(NamedTuple):
 
 
 class Patterns:
-    """The last matching pattern wins; one that begins with `!` negates."""
+    """An ordered list of patterns. The last match wins, and a pattern that begins with `!` is an exception."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
         self._is_negated = [pattern.startswith("!") for pattern in patterns]
         self._names = [_names(pattern.removeprefix("!").strip()) for pattern in patterns]
         self._wildcards = {name for names in self._names for name in names if has_wildcard(name)}
-        self._steps_left = _FREE_STEPS
+        self._steps_left = _INITIAL_STEPS
         self.top = self._make_state(-1, ((number, 0) for number, names in enumerate(self._names) if names))
 
     def below(self, state: State, name: str, *, keeps_all: bool = False) -> State:
@@ -100,7 +100,7 @@ class Patterns:
         if self._steps_left < 0:
             raise InvalidArgument(
                 f"the patterns of .dockerignore or COPY take more than {STEPS_PER_PATH_MAX:,} steps for each file",
-                remedy=_FEWER_PATTERNS,
+                remedy=_LIMIT_REMEDY,
             )
         if not state.pending:
             return state
@@ -151,7 +151,7 @@ def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str]
     """Yield the paths of a tree, parents first, except those that match `without`.
 
     If `only` is given, yield just what it matches. A directory is included if something in it is, and so is a
-    non-directory on the way to a pattern of `only`.
+    non-directory whose path is a prefix of a pattern in `only`.
     """
     exclude = Patterns(without)
     include = Patterns([f"/{glob}" for glob in only] if only and "/" not in map(clean_path, only) else [_ANY_DEPTH])

@@ -38,7 +38,7 @@ def replaced(value: str, pattern: str, replacement: str, *, everywhere: bool) ->
 
 
 def steps_to_match(value: str, pattern: str, *, is_anchored: bool) -> int:
-    """Return an upper bound on the characters compared. `is_anchored`: for trimming, not for replacing."""
+    """Return an upper bound on the characters compared. `is_anchored` is true for trimming and false for replacing."""
     runs = _runs(pattern)
     positions = 1 if is_anchored and len(runs) == 1 else len(value) + len(runs)
     return positions * (max(map(len, runs)) + _STEPS_PER_POSITION)

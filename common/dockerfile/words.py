@@ -12,7 +12,9 @@ LENGTH_MAX = 1 << 20
 _DEPTH_MAX = 32
 _NAME = re.compile(r"\d+|[@*#?\-$!]|\w*")
 _QUOTED = re.compile(r"""\\(.)|['"]""")
-_OPERATORS = "Supported forms: ${a:-b}, ${a:+b}, ${a:?b}, each also without the colon, ${a#b}, ${a%b} and ${a/b/c}."
+_OPERATORS_REMEDY = (
+    "Supported forms: ${a:-b}, ${a:+b}, ${a:?b}, each also without the colon, ${a#b}, ${a%b} and ${a/b/c}."
+)
 
 
 def unquoted(word: str) -> str:
@@ -133,7 +135,7 @@ class _Reader:
         is_set = bool(value) if operator == ":" else name in self._variables
         operator = self._next() if operator == ":" else operator
         if operator not in ("-", "+", "?"):
-            raise self._error(f"unsupported modifier ({operator}) in substitution", _OPERATORS, start)
+            raise self._error(f"unsupported modifier ({operator}) in substitution", _OPERATORS_REMEDY, start)
         word = self.until("}", start)
         if operator == "?" and not is_set:
             reason = word or ("is not allowed to be empty" if name in self._variables else "is not allowed to be unset")

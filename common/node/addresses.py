@@ -77,8 +77,8 @@ def machine_addresses() -> list[InterfaceAddress]:
     buffer = array.array("B", bytes(_IFREQ_BYTES * _INTERFACES_MAX))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         request = struct.pack("iL", len(buffer), buffer.buffer_info()[0])
-        filled = struct.unpack("iL", fcntl.ioctl(sock, _SIOCGIFCONF, request))[0]
-    entries = (buffer[start : start + _IFREQ_BYTES].tobytes() for start in range(0, filled, _IFREQ_BYTES))
+        length = struct.unpack("iL", fcntl.ioctl(sock, _SIOCGIFCONF, request))[0]
+    entries = (buffer[start : start + _IFREQ_BYTES].tobytes() for start in range(0, length, _IFREQ_BYTES))
     return [InterfaceAddress(entry[:16].split(b"\0")[0].decode(), socket.inet_ntoa(entry[20:24])) for entry in entries]
 
 

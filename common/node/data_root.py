@@ -62,7 +62,7 @@ def prepare_data_root(paths: NodePaths, setting: str) -> None:
 
 
 def _new_data_root(paths: NodePaths, setting: str) -> Path | None:
-    """Return the directory to change to; None if the node uses it already."""
+    """Return the new data root, or None if the node already uses it."""
     if not setting and not path_exists(paths.data_root_mark):
         return None
     target = Path(setting) if setting else paths.runtime
@@ -137,7 +137,7 @@ def _switch(paths: NodePaths, target: Path) -> None:
 
 def _adopt(paths: NodePaths, directory: Path) -> None:
     directory.mkdir(parents=True, exist_ok=True)
-    # Images contain setuid programs, and /var/lib/pyswarm no longer keeps other users out.
+    # Images contain setuid programs, and this directory is not protected by the mode of /var/lib/pyswarm.
     directory.chmod(0o700)
     (directory / "containers").mkdir(mode=0o700, exist_ok=True)
     (directory / _LOCK).touch(0o600)

@@ -88,7 +88,10 @@ def _refusal_file(paths: NodePaths) -> Path:
 
 
 def _membership(paths: NodePaths) -> str:
-    """A refusal ends with a reboot, a new join, or `init --force-new-cluster`, which creates a new raft id."""
+    """Return a value that identifies this boot and cluster membership.
+
+    It changes with a reboot, a new join or `init --force-new-cluster` (a new Raft id), each of which clears a refusal.
+    """
     node = read_node_record(paths.node_file)
     return _boot_id() + (f"{node.node_id} {node.raft_id}\n" if node is not None else "")
 

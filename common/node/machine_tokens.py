@@ -36,7 +36,7 @@ class RegistryToken(msgspec.Struct, frozen=True, tag="token"):
 
 
 class TokenFailure(msgspec.Struct, frozen=True, tag="failure"):
-    """`is_denied`: the cloud refused, so trying again will not help."""
+    """A failure to get a token. `is_denied` means that the cloud refused the request, so retrying will not help."""
 
     message: str
     remedy: str
@@ -79,7 +79,7 @@ class MachineTokens:
         parse_cloud_registry(host)
         entry = self._entries[host, client_id]
         async with entry.lock:
-            # The wall clock, because tokens also expire while a machine hibernates. It may be set back.
+            # Use the wall clock, because tokens also expire while a machine hibernates. The clock may be set back.
             if not entry.fetched_at <= self._clock.now() < entry.renew_at:
                 await self._renew(entry, host, client_id)
         if entry.login is not None:
@@ -101,4 +101,4 @@ class MachineTokens:
         log.warning("failed to get a registry token for the machine's identity", registry=host, reason=result.message)
         entry.failure, entry.renew_at = result, now + RETRY_SECONDS
         if entry.expires_at <= entry.renew_at:
-            entry.login = None  # until then, the previous token bridges an outage of the cloud's API
+            entry.login = None  # The previous token is used until it expires, to ride out an outage of the cloud's API.

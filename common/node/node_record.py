@@ -38,7 +38,7 @@ class NodeRecord:
     `raft_id` is new each time the node becomes a manager: a previously used id must never vote again. `promotions`
     counts the promotions that the node knows of. `bootstrap` is set until the manager is a Raft member. Without a
     `data_path_addr`, container traffic uses the address that routes to the managers. `port` is the manager's API port;
-    joining machines connect to the next one. `labels` are the labels that the node reports for itself.
+    joining machines connect to `port` + 1. `labels` are the labels that the node reports for itself.
     `engine_address` is set, as in DOCKER_HOST, if Docker Engine runs the node's containers.
     """
 

@@ -1,7 +1,7 @@
 """Distinguish a vanished `local` volume from a new one, so that it is never silently recreated empty.
 
 The agent writes which volumes the managers require on this node. The runtime records which volumes were removed on
-request. Both then ask `lost_to`, also while no manager is reachable.
+request. Both then call `lost_to`, which needs no manager.
 """
 
 import os
@@ -28,9 +28,10 @@ class RequiredVolumes:
         self._removals = paths.runtime / "removed-volumes"
 
     def lost_to(self, name: str) -> str:
-        """Return the service whose data has vanished with this volume, or "".
+        """Return the service that requires this volume if the volume has vanished, or else "".
 
-        Removing a service and its volume before the service is created again is the usual way to start afresh.
+        A volume that a user removed before recreating its service does not count: that is the usual way to start
+        afresh.
         """
         if path_exists(self._volumes / name) or (required := self.read().get(name)) is None:
             return ""

@@ -75,7 +75,7 @@ def _describe(code: int) -> str:
 
 
 def container_cgroups(paths: NodePaths, cgroup_parent: str) -> list[Path]:
-    """Return the cgroups whose limits can apply to all containers, relative to the top of a hierarchy.
+    """Return the cgroups whose limits can apply to all containers, relative to the root of a hierarchy.
 
     The runtime puts containers below `cgroup_parent`, or below that name in the cgroup that systemd delegates.
     """
@@ -85,7 +85,7 @@ def container_cgroups(paths: NodePaths, cgroup_parent: str) -> list[Path]:
     except _MISSING_ERRORS:
         lines = []
     parents += [Path(line[2].strip("/"), cgroup_parent) for line in lines if line[1:2] in ([""], ["name=systemd"])]
-    # The top has limits too if the node itself runs in a container.
+    # The root cgroup has limits too if the node itself runs in a container.
     return list(dict.fromkeys(cgroup for parent in parents for cgroup in (parent, *parent.parents)))
 
 
@@ -99,7 +99,7 @@ def sample_memory(cgroups: Sequence[Path], *, proc: Path = PROC, root: Path = CG
             (root / cgroup, "memory.max", "memory.current", ""),
             (root / "memory" / cgroup, "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
         ):
-            # Version 1 has a huge number for "no limit".
+            # cgroup v1 reports "no limit" as a huge number.
             if 0 < (limit := _number(directory / limit_file)) < total:
                 stat = _counters(directory / "memory.stat")
                 cache = sum(stat.get(prefix + name, 0) for name in ("inactive_file", "active_file", "slab_reclaimable"))

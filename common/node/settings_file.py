@@ -30,9 +30,9 @@ def load_startup_settings(paths: NodePaths, *, component: str) -> NodeSettings:
     saved = _read_saved(paths.settings_in_force)
     config = _choose(paths, parsed, saved)
     configure(component=component, level=config.settings.log_level)
-    for mistake in parsed.mistakes:
-        log.error("invalid config.toml", file=paths.config_file, mistake=mistake, remedy=REMEDY)
-    if saved is None or config.given != saved.given:
+    for error in parsed.mistakes:
+        log.error("invalid config.toml", file=paths.config_file, mistake=error, remedy=REMEDY)
+    if saved is None or config.raw_values != saved.raw_values:
         _save(paths.settings_in_force, config)
     return config.settings
 
@@ -43,19 +43,19 @@ def peek_startup_settings(paths: NodePaths) -> NodeSettings:
 
 
 def _choose(paths: NodePaths, parsed: ParsedConfig, saved: ParsedConfig | None) -> ParsedConfig:
-    # The node may have stored data since a new data root was saved.
+    # The saved data root may no longer be usable: the node may have stored data elsewhere since it was saved.
     return _with_usable_data_root(paths, saved or parsed) if parsed.mistakes else parsed
 
 
 def check_settings(paths: NodePaths) -> None:
     """Raise InvalidArgument if the file has errors, and list all of them."""
-    if mistakes := _read_config(paths).mistakes:
-        raise InvalidArgument(f"{paths.config_file}: " + "\n".join(mistakes), remedy="Correct the file and try again.")
+    if errors := _read_config(paths).mistakes:
+        raise InvalidArgument(f"{paths.config_file}: " + "\n".join(errors), remedy="Correct the file and try again.")
 
 
 @dataclass(frozen=True)
 class EffectiveSettings:
-    """`settings` are by key, as written in the file. `warnings` report where the file differs from them."""
+    """The settings in use, keyed as in the file. `warnings` report where the file differs from them."""
 
     settings: dict[str, object]
     warnings: tuple[str, ...] = ()
@@ -65,19 +65,19 @@ def settings_in_force(paths: NodePaths) -> EffectiveSettings:
     """Return the settings that this node's daemons were last started with."""
     parsed, saved = _read_config(paths), _read_saved(paths.settings_in_force)
     effective = parsed if saved is None else saved
-    warnings = [f"{paths.config_file}: {mistake}" for mistake in parsed.mistakes]
+    warnings = [f"{paths.config_file}: {error}" for error in parsed.mistakes]
     if parsed.mistakes:
         warnings.append(f"Until the file is valid, this node keeps the settings shown here. {REMEDY}")
     elif parsed.settings != effective.settings:
         warnings.append(f"{paths.config_file} has changed: restart pyswarmd to apply it.")
-    return EffectiveSettings(complete(effective.given), tuple(warnings))
+    return EffectiveSettings(complete(effective.raw_values), tuple(warnings))
 
 
 def _read_config(paths: NodePaths) -> ParsedConfig:
-    """Return the file's settings. A data root to which this node cannot change counts as one of its errors."""
+    """Return the file's settings. A data root that this node cannot switch to is reported as an error in the file."""
     config = _parse_file(paths.config_file)
     # If an invalid file has no data root, that may be a consequence of its errors.
-    if config.mistakes and "data-root" not in config.given:
+    if config.mistakes and "data-root" not in config.raw_values:
         return config
     return _with_usable_data_root(paths, config)
 
@@ -87,9 +87,9 @@ def _with_usable_data_root(paths: NodePaths, config: ParsedConfig) -> ParsedConf
         return config
     current = {"data-root": str(paths.data_root)} if paths.data_root != paths.runtime else {}
     rest = validate_config_values(
-        {name: value for name, value in config.given.items() if name != "data-root"} | current
+        {name: value for name, value in config.raw_values.items() if name != "data-root"} | current
     )
-    return ParsedConfig(rest.settings, rest.given, (*config.mistakes, f"data-root: {error}"))
+    return ParsedConfig(rest.settings, rest.raw_values, (*config.mistakes, f"data-root: {error}"))
 
 
 def _parse_file(file: Path) -> ParsedConfig:
@@ -99,7 +99,7 @@ def _parse_file(file: Path) -> ParsedConfig:
         return validate_config_values({})
     except OSError as error:
         config = validate_config_values({})
-        return ParsedConfig(config.settings, config.given, (f"failed to read the file: {error.strerror}",))
+        return ParsedConfig(config.settings, config.raw_values, (f"failed to read the file: {error.strerror}",))
 
 
 def _read_saved(file: Path) -> ParsedConfig | None:
@@ -116,7 +116,7 @@ def _save(file: Path, config: ParsedConfig) -> None:
     try:
         file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         with open_atomic(file, sync=Sync.CONTENT, mode=0o600, temporary=temporary) as output:
-            output.write(json.dumps(dict(config.given), indent=1).encode())
+            output.write(json.dumps(dict(config.raw_values), indent=1).encode())
     except OSError as error:
         log.warning("failed to save the effective config.toml settings", file=file, reason=error)
 

@@ -1,4 +1,4 @@
-"""Validators for the keys that `config.toml` shares with Docker's daemon.json, in that file's shapes.
+"""Validators for the keys that `config.toml` shares with Docker's daemon.json, in that file's format.
 
 As in checks.py, each returns the parsed value or raises ValueError. The rules for DNS settings, ulimits and log drivers
 are those for containers. They are imported only if a key is set, because every daemon loads this module.

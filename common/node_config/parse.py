@@ -23,10 +23,10 @@ Given = Mapping[str, object]
 
 @dataclass(frozen=True)
 class ParsedConfig:
-    """`given` holds the file's valid keys, and `settings` the record built from them."""
+    """`raw_values` holds the file's valid keys, and `settings` the record built from them."""
 
     settings: NodeSettings
-    given: Given
+    raw_values: Given
     mistakes: tuple[str, ...] = ()
 
 
@@ -44,18 +44,18 @@ def read_text(content: bytes) -> ParsedConfig:
 
 def validate_config_values(raw: Given) -> ParsedConfig:
     """Validate settings by name. Invalid ones are treated as unset."""
-    valid, mistakes = {}, []
+    valid, errors = {}, []
     for name, value in raw.items():
         key = KEYS.get(name)
         if key is None:
-            mistakes.append(_unknown_setting_error(name))
-        elif (mistake := _value_error(key, value)) is not None:
-            mistakes.append(mistake)
+            errors.append(_unknown_setting_error(name))
+        elif (error := _value_error(key, value)) is not None:
+            errors.append(error)
         else:
             valid[name] = value
     settings = settings_of(valid)
     if settings.heartbeat_seconds * 3 >= settings.election_seconds[0]:
-        mistakes.append(
+        errors.append(
             f"raft.heartbeat-seconds {settings.heartbeat_seconds:g} is too long for raft.election-seconds "
             f"{list(settings.election_seconds)}: the minimum election timeout must be more than three heartbeats"
         )
@@ -65,16 +65,16 @@ def validate_config_values(raw: Given) -> ParsedConfig:
     is_rejected = any(name in raw and name not in valid for name in _LOG_KEYS)
     log_errors = [] if is_rejected else log_option_errors(settings.log_driver, settings.log_opts)
     if is_rejected or log_errors:
-        mistakes += log_errors
+        errors += log_errors
         valid = {name: value for name, value in valid.items() if name not in _LOG_KEYS}
         settings = settings_of(valid)
-    return ParsedConfig(settings, valid, tuple(mistakes))
+    return ParsedConfig(settings, valid, tuple(errors))
 
 
-def settings_of(given: Given) -> NodeSettings:
-    """Return the record for valid settings, with defaults for those not given."""
+def settings_of(raw_values: Given) -> NodeSettings:
+    """Build `NodeSettings` from valid values, with defaults for missing keys."""
     values: dict[str, Any] = {
-        key.field: key.about.read(given.get(name, key.about.default)) for name, key in KEYS.items()
+        key.field: key.about.read(raw_values.get(name, key.about.default)) for name, key in KEYS.items()
     }
     return NodeSettings(**values)
 
@@ -82,9 +82,9 @@ def settings_of(given: Given) -> NodeSettings:
 DEFAULT_SETTINGS = settings_of({})
 
 
-def complete(given: Given) -> dict[str, object]:
+def complete(raw_values: Given) -> dict[str, object]:
     """Return every setting by name, with defaults for those not given."""
-    return {name: given.get(name, key.about.default) for name, key in KEYS.items()}
+    return {name: raw_values.get(name, key.about.default) for name, key in KEYS.items()}
 
 
 def _line_of(error: ValueError, text: str) -> str:
@@ -102,7 +102,7 @@ def _line_of(error: ValueError, text: str) -> str:
 def as_toml(value: object) -> str:
     """Return a setting's value in TOML syntax, which equals JSON except for tables."""
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{_toml_key(name)} = {as_toml(inner)}" for name, inner in value.items()) + "}"
+        return "{" + ", ".join(f"{_toml_key(name)} = {as_toml(item)}" for name, item in value.items()) + "}"
     if isinstance(value, list):
         return "[" + ", ".join(map(as_toml, value)) + "]"
     return json.dumps(value, default=str, ensure_ascii=False)
@@ -126,7 +126,7 @@ def _settings_in(document: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
         if name in KEYS or not isinstance(value, dict):
             yield name, value
         elif value:
-            yield from ((f"{name}.{inner}", content) for inner, content in value.items())
+            yield from ((f"{name}.{item}", content) for item, content in value.items())
         elif name not in _SECTIONS:
             yield name, value
 

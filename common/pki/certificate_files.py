@@ -33,12 +33,12 @@ def write_certificates(directory: Path, *, root_pem: str, certificate_pem: str, 
 def replace_certificates(directory: Path, replacement: Path) -> None:
     old = directory.with_name(directory.name + ".old")
 
-    def set_aside() -> None:
+    def move_to_old() -> None:
         shutil.rmtree(old, ignore_errors=True)
         if path_exists(directory):
             directory.replace(old)
 
-    retry_while_in_use(set_aside)
+    retry_while_in_use(move_to_old)
     rename(replacement, directory)
     sync_directory(directory.parent)
     shutil.rmtree(old, ignore_errors=True)

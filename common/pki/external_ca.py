@@ -20,7 +20,7 @@ from pyswarm.proto.model.objects import ExternalCA
 PROTOCOL: Final = "cfssl"
 SIGN_PATH: Final = "/api/v1/cfssl/sign"
 EXTERNAL_CAS_MAX: Final = 5
-"""The maximum number of external CAs. Each may take 5 s to fail, and a joining node waits little longer in total."""
+"""The maximum number of external CAs. Each may take 5 s to fail, and the total must fit in a joining node's timeout."""
 
 _HOST_CHARACTERS_MAX: Final = 253
 _FIELDS: Final = ("protocol", "url", "cacert", "cert", "key")

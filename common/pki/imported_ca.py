@@ -73,17 +73,17 @@ def import_ca(
 
 def _end_of_chain(certificates: Sequence[x509.Certificate], source: str) -> x509.Certificate:
     """Return the certificate that issued none of the others."""
-    ends = [
+    leaves = [
         cert
         for cert in certificates
         if not any(other is not cert and other.issuer == cert.subject for other in certificates)
     ]
-    if len(ends) != 1:
+    if len(leaves) != 1:
         raise InvalidArgument(
             f"{source} contains {len(certificates)} certificates that do not form one chain",
             remedy="Give only the certificate of the CA that signs.",
         )
-    return ends[0]
+    return leaves[0]
 
 
 def _key_problem(certificate: x509.Certificate) -> tuple[str, str] | None:

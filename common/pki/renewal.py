@@ -72,7 +72,7 @@ async def run_renewal(
 
 
 class _Schedule:
-    """Decides by the current clock whether the certificate is due for renewal."""
+    """Decides whether the certificate is due for renewal at the current time."""
 
     def __init__(self, certificate: Callable[[], bytes], fraction: float, clock: Clock) -> None:
         self._source = certificate
@@ -100,7 +100,7 @@ class _Schedule:
 async def _renew_with_retries(
     schedule: _Schedule, renew: Callable[[], Awaitable[object]], *, is_forced: bool, entropy: Entropy
 ) -> None:
-    """Renew until the certificate is no longer due, which may also be because the clock was corrected."""
+    """Retry until the certificate is no longer due, because it was renewed or the clock was corrected."""
     for attempt in count():
         try:
             await renew()
@@ -123,7 +123,7 @@ async def _renew_with_retries(
 
 
 async def _pause(schedule: _Schedule, seconds: float) -> None:
-    """Sleep for `seconds`, or until the certificate's due or valid state changes."""
+    """Sleep for `seconds`, or until the result of `is_due` or `is_valid` changes."""
     before = schedule.is_due(), schedule.is_valid()
     while seconds > 0 and (schedule.is_due(), schedule.is_valid()) == before:
         await asyncio.sleep(min(seconds, CHECK_SECONDS))

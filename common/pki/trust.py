@@ -46,7 +46,7 @@ def next_step(*, certificate: bytes, bundle: bytes, wanted_bundle: bytes, signin
 
 
 def check_trusted(certificate: bytes, bundle: bytes) -> None:
-    """Raise RootRetired for a peer's certificate on a connection that has outlived its root."""
+    """Raise RootRetired if the root that signed a peer's certificate was retired after the connection was opened."""
     if not is_trusted(certificate, bundle):
         raise RootRetired(
             "the certificate is from a root CA that the cluster has retired",
@@ -65,7 +65,9 @@ def drops_root(bundle: bytes, next_bundle: bytes) -> bool:
 
 
 def check_not_older(renewed: bytes, *, current: bytes, bundle: bytes) -> None:
-    """Raise Unavailable if a renewal would take a certificate of the new root back to the old one."""
+    """Raise Unavailable if a renewal would replace a certificate signed by the new root with one signed by the old
+    root.
+    """
     newest = roots_of(bundle)[-1]
     if is_trusted(current, newest) and not is_trusted(renewed, newest):
         raise Unavailable("a manager with outdated state issued a certificate of the old root CA")

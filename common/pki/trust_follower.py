@@ -1,8 +1,8 @@
 """Keep an agent's or a manager's trust bundle and certificate in line with the cluster's root CA, and report them.
 
-Level-triggered. A session message or a manager's own store may be stale, so it only says when to look. What to install
+Level-triggered. A session message or a manager's own store may be stale, so it only triggers a check. The bundle
 comes from `Dispatcher.SyncTrust`, which the leader answers through a quorum. The calls are made one after another, so
-their answers never go back in time, and the process needs no stored version. Each step is one atomic write; after a
+no answer is older than the previous one, and no version has to be stored. Each step is one atomic write; after a
 crash the next call continues from what is on disk.
 """
 
@@ -66,7 +66,7 @@ class TrustFollower:
             await retry(self._converge, on=SwarmError, delay=BACKOFF, report=_log_failure, entropy=self._entropy)
 
     async def _converge(self) -> None:
-        """Take steps until the leader has stored a report that needs no further step."""
+        """Report to the leader and apply the next step, until the leader has stored a report and no step remains."""
         while True:
             self._is_due.clear()
             current = self._holder.certificates()
@@ -77,11 +77,11 @@ class TrustFollower:
                     issuer_digest=issuer_digest(current.certificate, current.root),
                 )
             )
-            wanted_bundle = response.bundle_pem.encode()
+            desired_bundle = response.bundle_pem.encode()
             step = next_step(
                 certificate=current.certificate,
                 bundle=current.root,
-                wanted_bundle=wanted_bundle,
+                wanted_bundle=desired_bundle,
                 signing_root=response.signing_root_pem.encode(),
             )
             if step is TrustStep.NONE:
@@ -91,8 +91,8 @@ class TrustFollower:
             if step is TrustStep.REISSUE:
                 await self._holder.renew()
             else:
-                await self._holder.install_bundle(wanted_bundle)
-                log.info("trust bundle installed", digest=bundle_digest(wanted_bundle))
+                await self._holder.install_bundle(desired_bundle)
+                log.info("trust bundle installed", digest=bundle_digest(desired_bundle))
 
     async def _replace_outdated_connections(self, current: Certificates) -> None:
         """Reconnect if a connection may present a certificate of another root, or may have trusted a dropped root."""

@@ -10,7 +10,10 @@ log = get_logger(__name__)
 
 
 def prepare_cache(directory: Path) -> dict[str, str]:
-    """Create the cache, and return its variables. Packs are assembled in TMPDIR, and /tmp may be a small tmpfs."""
+    """Create the cache directory, and return the environment variables that make restic use it.
+
+    TMPDIR points there too, because restic assembles packs in TMPDIR and /tmp may be a small tmpfs.
+    """
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:

@@ -78,8 +78,8 @@ class Restic:
     async def ensure_exists(self) -> list[ResticSnapshot]:
         """Return the backups, after creating the repository if the store reports it missing.
 
-        A volume's repository is created only if `cluster` exists. Otherwise a node that lacks the target's mount would
-        back up to its own disk.
+        A volume's repository is created only if the cluster's repository exists. Otherwise a node that lacks the
+        target's mount would back up to its own disk.
         """
         try:
             return await self.snapshots()
@@ -136,7 +136,9 @@ class Restic:
         return await self.save_draft(directory, names, BackupPass.SINGLE)
 
     async def _probe_later(self) -> None:
-        """Raise if the store does not respond. A backup's output cannot show that: loading an index is silent too."""
+        """Raise if the store does not respond. A backup's silence does not prove that: it is also silent while it loads
+        the index.
+        """
         await asyncio.sleep(commands.PROBE_DELAY_SECONDS)
         await self._run(commands.READ_CONFIG)
 
@@ -215,7 +217,7 @@ class Restic:
         backups = [snapshot for snapshot in parse_snapshots(listing.output) if snapshot.is_complete]
         matches = [backup for backup in backups if backup.id.startswith(backup_id)]
         newest_ids = ", ".join(backup.short_id for backup in backups[:-6:-1])
-        # restic skips such a snapshot and exits with 0, so an older backup would pass for the latest.
+        # restic skips such a snapshot and exits with 0, so an older backup would be mistaken for the latest.
         if not (backup_id and matches) and (unreadable := unreadable_snapshots(listing.error_lines)):
             raise RepositoryDamaged(
                 f"the repository {self.repository.location} is damaged: snapshot {unreadable[0]} cannot be read, "

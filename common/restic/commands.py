@@ -55,7 +55,7 @@ class BackupPass(Enum):
     WARM_UP = auto()
     """Uploads files that appear changed, so that the frozen pass is short. Files may vanish meanwhile."""
     FROZEN = auto()
-    """Containers are waiting, so it has normal priority and gives up early on a failing store."""
+    """Runs while the containers are frozen, so it has normal priority and gives up early on a failing store."""
     SINGLE = auto()
     INCREMENTAL = auto()
     """Skips files whose times, size and inode match the latest snapshot."""
@@ -139,7 +139,7 @@ def check_supported(repository: Repository, version: tuple[int, int]) -> None:
 
 
 def environment(repository: Repository, inherited: Mapping[str, str]) -> dict[str, str]:
-    """Return restic's variables. Raises InvalidArgument for a URL or credentials that a target may not have."""
+    """Return restic's environment. Raises InvalidArgument if the target's URL or credentials are not allowed."""
     check_target_url(repository.url)
     check_credentials(repository.url, repository.credentials)
     return {

@@ -19,7 +19,7 @@ from pyswarm.proto.errors import (
 
 
 class RepositoryMissing(NotFound):
-    """The store has answered that the repository does not exist. A read error is never reported as this."""
+    """The store has confirmed that the repository does not exist. Read errors never raise this."""
 
 
 class WrongPassword(PermissionDenied):
@@ -94,7 +94,7 @@ def reports_damage(lines: Sequence[str]) -> bool:
 
 
 def failed_to_remove(lines: Sequence[str]) -> bool:
-    """Whether `forget` has left a snapshot behind. Versions 0.17 and 0.18 exit with 0 then."""
+    """Whether `forget` failed to remove a snapshot. Versions 0.17 and 0.18 still exit with 0 in that case."""
     return any(_NOT_REMOVED.search(line) for line in lines)
 
 

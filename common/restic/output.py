@@ -21,7 +21,7 @@ _NUMBER: Final = re.compile(r"[0-9]{1,20}(?:\.[0-9]{1,9})?")
 
 
 class ResticSnapshot(Struct, frozen=True):
-    """Only a snapshot that `is_complete` is a backup. Its tags record what restic 0.14 does not."""
+    """A snapshot, which counts as a backup only if it is tagged complete. Tags hold data that restic 0.14 omits."""
 
     id: str
     time: str

@@ -1,4 +1,4 @@
-"""Run one restic process within its limits. It ends with the caller's task, and with the caller's process."""
+"""Run one restic process with its timeout and retry limit. It is stopped if the calling task or process ends."""
 
 import asyncio
 import shutil
@@ -94,7 +94,7 @@ async def _start(
 
 
 class _Monitor:
-    """Reads both pipes. Progress postpones the deadline, and too many retries bring it forward."""
+    """Reads restic's stdout and stderr. Progress extends the deadline, and too many retries end the wait."""
 
     def __init__(self, process: asyncio.subprocess.Process, command: ResticCommand) -> None:
         self._process = process

@@ -12,7 +12,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 CLUSTER_REPOSITORY: Final = "cluster"
 CLUSTER_REFERENCE: Final = ":cluster"
-"""Selects that repository in commands that take a volume. It is not a valid volume name."""
+"""Selects the cluster's repository in commands that take a volume. It is not a valid volume name."""
 VOLUMES_DIRECTORY: Final = "volumes"
 
 CREDENTIAL_VARIABLES: Final = (

@@ -1,4 +1,4 @@
-"""Parse a retention policy, and decide which backups it lets expire (pure)."""
+"""Parse a retention policy, and decide which backups have expired under it (pure)."""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -38,7 +38,7 @@ def expired_snapshots(
     """Return the backups, given oldest first, that are neither recent, protected nor kept by a rule.
 
     As in `restic forget`, `daily=7` keeps the newest backup of each of the last seven days (UTC) that have one.
-    Protected backups do not count towards a rule. An empty policy keeps all.
+    Protected backups do not count towards a rule. An empty policy keeps every backup.
     """
     if not keep:
         return []

@@ -1,7 +1,8 @@
-"""Authorization rules for each RPC, read from the options in the proto files (pure). No option means no access.
+"""Authorization rules for each RPC, read from the options in the proto files (pure).
 
-Only the files that a process has imported count. It imports those of the services that it serves or calls, and all the
-others would cost each daemon a megabyte.
+A method without an `access` option is denied to everyone. Rules are read only from the proto modules that the process
+has imported, which are those of the services that it serves or calls. Importing the rest would cost each daemon a
+megabyte.
 """
 
 from collections.abc import Mapping
@@ -29,12 +30,12 @@ class Rule(Struct, frozen=True):
     only_looks: bool = False
     """Whether the method is read-only, so that an interrupted call cannot have had an effect."""
     user: UserRole | None = None
-    """The lowest role of a user who may call; None if no user may."""
+    """The minimum role that a user needs to call the method; None if users cannot call it."""
     scoped: bool = False
-    """Whether users who are limited to stacks may call."""
+    """Whether users who are limited to stacks may call the method."""
 
     def admits(self, caller: Caller | None) -> bool:
-        """Whether this caller may call; None is a caller without an identity. Users: see user_access.py."""
+        """Whether this caller may call the method. None is an anonymous caller. user_access.py decides for users."""
         if caller is None:
             return self.anonymous
         if caller.user_id:

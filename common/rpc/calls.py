@@ -103,7 +103,7 @@ class InFlightCalls:
     def __init__(self) -> None:
         self.waited_for: ConnectPhase | None = None
         self.lasting: WeakSet[Any] = WeakSet()
-        """Calls that may stay referenced after they end: streams by their readers, failed calls by their errors."""
+        """Calls that may still be referenced after they end: a stream by its reader, a failed call by its error."""
         self._calls: set[Any] = set()
         self._idle = asyncio.Event()
 
@@ -228,7 +228,7 @@ class SwarmChannel(grpc.aio.Channel):
     def __init__(
         self, open_channel: Callable[[Sequence[Any]], grpc.aio.Channel], address: str, calls: InFlightCalls
     ) -> None:
-        """`open_channel` is given the interceptors; `address` is for messages."""
+        """`open_channel` is called with the interceptors. `address` appears in error messages."""
         self._channel = open_channel([kind(address, calls) for kind in (_UnaryStream, _StreamUnary, _StreamStream)])
         self._translator = _ErrorTranslator(address, calls)
 

@@ -37,8 +37,9 @@ _KEEPALIVE: tuple[tuple[str, Any], ...] = (
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.http2.max_pings_without_data", 0),
 )
-"""For long-idle streams over a network that may be cut. Not for a node's connection, which has heartbeats: pings from
-thousands of nodes would cost a manager more than those. Not for a unix socket, which closes when the peer is gone.
+"""Keepalive pings, for long-idle streams over a network that may fail. A node's connection does not use them: it has
+heartbeats, and pings from thousands of nodes would cost a manager more than those do. Nor does a unix socket, which
+closes when the peer exits.
 """
 
 

@@ -29,7 +29,7 @@ _ROUTINE = ("handshake_manager 0x", "handshake manager 0x", "CallNextHandshakerL
 _TLS_LAYER = "Handshake failed with error "
 
 PENDING_REASONS_MAX: Final = 8
-"""How many reasons may wait for the record with their peer, when handshakes fail simultaneously."""
+"""How many TLS layer records are held back when several handshakes fail at once."""
 
 
 class HandshakeFailure(Struct, frozen=True):
@@ -76,7 +76,7 @@ class CoreLogParser:
         return [] if body.startswith(_ROUTINE) else [record]
 
     def _hold(self, error: str, record: str) -> list[HandshakeFailure | str]:
-        """The TLS layer logs the reason without the peer, just before the record that has both (on any thread)."""
+        """Hold back a TLS layer record, which has no peer. A record with both reason and peer usually follows."""
         self._pending.append((error, record))
         return [self._pending.pop(0)[1]] if len(self._pending) > PENDING_REASONS_MAX else []
 

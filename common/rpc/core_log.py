@@ -64,17 +64,17 @@ def install() -> None:
     # A lower verbosity would hide the failed handshakes.
     os.environ.pop("GRPC_VERBOSITY", None)
     stderr = os.fdopen(os.dup(2), "w", buffering=1, errors="backslashreplace")
-    source, sink = os.pipe()
+    read_end, write_end = os.pipe()
     with contextlib.suppress(PermissionError):
-        fcntl.fcntl(sink, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+        fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
     # Drop lines when the pipe is full. Blocking could deadlock: the core may hold locks that our reader needs.
-    os.set_blocking(sink, False)
+    os.set_blocking(write_end, False)
     sys.stderr.flush()
-    os.dup2(sink, 2)
-    os.close(sink)
+    os.dup2(write_end, 2)
+    os.close(write_end)
     sys.stderr = stderr
     faulthandler.enable(stderr)
-    reader = threading.Thread(target=_read, args=(source, stderr), name="core-log", daemon=True)
+    reader = threading.Thread(target=_read, args=(read_end, stderr), name="core-log", daemon=True)
     reader.start()
     atexit.register(_restore, stderr, reader)
 
@@ -85,9 +85,9 @@ def _restore(stderr: TextIO, reader: threading.Thread) -> None:
     reader.join(timeout=1.0)
 
 
-def _read(source: int, stderr: TextIO) -> None:
+def _read(read_end: int, stderr: TextIO) -> None:
     parser, failures = CoreLogParser(), HandshakeFailureLog()
-    while chunk := os.read(source, 65536):
+    while chunk := os.read(read_end, 65536):
         for item in parser.feed(chunk.decode(errors="replace")):
             if isinstance(item, HandshakeFailure):
                 failures.add(item, now=time.monotonic())
@@ -95,7 +95,7 @@ def _read(source: int, stderr: TextIO) -> None:
                 stderr.write(item)
     for rest in parser.finish():
         stderr.write(str(rest))
-    os.close(source)
+    os.close(read_end)
 
 
 serve_old_names(__name__)

@@ -29,8 +29,8 @@ log = get_logger(__name__)
 MAY_BE_APPLIED = "The request may have been applied: check before you retry it."
 
 FORMER_LEADER_GRACE_SECONDS = 1.0
-"""How long a manager that is no longer the known leader may take to answer forwarded calls. A live, deposed one answers
-at once; a partitioned one would keep the caller waiting until the connection times out.
+"""How long a former leader may take to answer the calls that were forwarded to it. If it is reachable, it answers at
+once. If it is partitioned, it would otherwise keep the caller waiting until the connection times out.
 """
 
 ELECTION_SECONDS = 3.0
@@ -42,7 +42,7 @@ Leadership = Callable[[], tuple[bool, str | None]]
 """Returns whether this manager is the leader and ready, and the leader's API address if it is known."""
 
 Refusal = Callable[[], SwarmError | None]
-"""Returns an error if this manager will never know a leader again, and None otherwise."""
+"""Returns an error if this manager can never find a leader again, and None otherwise."""
 
 
 class _Route:
@@ -52,17 +52,17 @@ class _Route:
         self.address = address
         self.channel = channel
         self.is_retired = False
-        self.given_up: set[Any] = set()
+        self.abandoned: set[Any] = set()
         """Calls that were cancelled here before their response arrived."""
         self._in_flight: set[Any] = set()
-        self._entered = 0
+        self._use_count = 0
 
     async def retire(self) -> None:
         self.is_retired = True
         await self._close_when_idle()
 
     def enter(self) -> None:
-        self._entered += 1
+        self._use_count += 1
 
     def begin(self, call: Any) -> None:
         self._in_flight.add(call)
@@ -72,17 +72,17 @@ class _Route:
         if call is not None:
             call.cancel()
             self._in_flight.discard(call)
-            self.given_up.discard(call)
-        self._entered -= 1
+            self.abandoned.discard(call)
+        self._use_count -= 1
         await self._close_when_idle()
 
-    def give_up(self) -> None:
-        self.given_up |= self._in_flight
+    def abandon_calls(self) -> None:
+        self.abandoned |= self._in_flight
         for call in self._in_flight:
             call.cancel()
 
     async def _close_when_idle(self) -> None:
-        if self.is_retired and self._entered == 0:
+        if self.is_retired and self._use_count == 0:
             await self.channel.close(None)
 
 
@@ -130,7 +130,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             self._changed = asyncio.Event()
             for route in (self._route, *self._superseded):
                 if route is not None and route.address != address:
-                    self._schedule_give_up(route)
+                    self._schedule_abandon(route)
 
     async def reconnect(self) -> None:
         """Use a new connection, with the current certificates, for further calls. In-flight calls continue."""
@@ -141,14 +141,14 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
     def end_superseded_calls(self) -> None:
         """End the calls that are still in flight on connections from before a `reconnect`."""
         while self._superseded:
-            self._superseded.pop().give_up()
+            self._superseded.pop().abandon_calls()
 
-    def _schedule_give_up(self, route: _Route) -> None:
-        asyncio.get_running_loop().call_later(FORMER_LEADER_GRACE_SECONDS, self._give_up_unless_leader, route)
+    def _schedule_abandon(self, route: _Route) -> None:
+        asyncio.get_running_loop().call_later(FORMER_LEADER_GRACE_SECONDS, self._abandon_unless_leader, route)
 
-    def _give_up_unless_leader(self, route: _Route) -> None:
+    def _abandon_unless_leader(self, route: _Route) -> None:
         if self._leadership()[1] != route.address:
-            route.give_up()
+            route.abandon_calls()
 
     async def close(self) -> None:
         """End in-flight calls and close the channel."""
@@ -158,10 +158,10 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
     def _forwarding_handler(self, method: str, handler: Any) -> Any:
         if handler.request_streaming and handler.response_streaming:
-            return grpc.stream_stream_rpc_method_handler(self._stream(method, "stream_stream"))
+            return grpc.stream_stream_rpc_method_handler(self._streamed_response(method, "stream_stream"))
         if handler.request_streaming:
-            return grpc.stream_unary_rpc_method_handler(self._single(method, "stream_unary"))
-        return grpc.unary_stream_rpc_method_handler(self._stream(method, "unary_stream"))
+            return grpc.stream_unary_rpc_method_handler(self._single_response(method, "stream_unary"))
+        return grpc.unary_stream_rpc_method_handler(self._streamed_response(method, "unary_stream"))
 
     def _unary_handler(self, method: str, handler: Any) -> Any:
         """Return a handler that decides at each attempt whether to serve the call locally or forward it."""
@@ -172,7 +172,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return retrying
 
     def _serve_or_forward(self, method: str, handler: Any) -> Callable[[Any, Any], Awaitable[bytes]]:
-        forward = self._single(method, "unary_unary")
+        forward = self._single_response(method, "unary_unary")
         rule = rule_of(method)
         is_user_write = rule.local and not rule.only_looks
 
@@ -187,7 +187,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
         return behaviour
 
-    def _single(self, method: str, kind: str) -> Callable[[Any, Any], Awaitable[bytes]]:
+    def _single_response(self, method: str, kind: str) -> Callable[[Any, Any], Awaitable[bytes]]:
         async def behaviour(request: Any, context: Any) -> bytes:
             async with self._call(method, kind, request, context) as call:
                 response: bytes = await call
@@ -213,14 +213,14 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                 except (NoLeader, NotLeader):
                     if loop.time() >= deadline or FORWARDED_KEY in dict(context.invocation_metadata()):
                         raise
-                # An elected leader that becomes ready causes no further change here, so retry.
+                # No event signals that an elected leader has become ready, so also retry on a timer.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_SECONDS):
                         await changed.wait()
 
         return retrying
 
-    def _stream(self, method: str, kind: str) -> Callable[[Any, Any], AsyncIterator[bytes]]:
+    def _streamed_response(self, method: str, kind: str) -> Callable[[Any, Any], AsyncIterator[bytes]]:
         async def behaviour(request: Any, context: Any) -> AsyncIterator[bytes]:
             async with self._call(method, kind, request, context) as call:
                 async for response in call:
@@ -241,12 +241,12 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             raise NoLeader("the cluster has no leader")
         caller = current_caller()
         forwarded_metadata = ((FORWARDED_KEY, "1"), (CALLER_KEY, msgspec.msgpack.encode(caller)))
-        former, route = self._route, self._enter_route(address)
+        previous_route, route = self._route, self._enter_route(address)
         call = None
         try:
-            if former is not None and former is not route:
-                self._schedule_give_up(former)
-                await former.retire()
+            if previous_route is not None and previous_route is not route:
+                self._schedule_abandon(previous_route)
+                await previous_route.retire()
             call = getattr(route.channel, kind)(method)(
                 request, metadata=forwarded_metadata, timeout=context.time_remaining()
             )
@@ -256,10 +256,10 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             # The next call opens a fresh channel: with the current certificate, and without backoff.
             await self._drop(route)
             raise _leader_unreachable(
-                method, _former_leader_timeout(address) if call in route.given_up else error
+                method, _former_leader_timeout(address) if call in route.abandoned else error
             ) from error
         except asyncio.CancelledError as error:
-            if call not in route.given_up:
+            if call not in route.abandoned:
                 raise  # the caller has gone
             await self._drop(route)
             raise _leader_unreachable(method, _former_leader_timeout(address)) from error

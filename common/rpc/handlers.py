@@ -24,7 +24,7 @@ _END: Final = object()
 
 
 class ReportedRefusal(Exception):
-    """Wraps a refusal that was already logged, here or on the leader, so that the gate does not report it again."""
+    """Wraps a refusal that was already logged, here or on the leader, so that `AuthInterceptor` skips it."""
 
     def __init__(self, error: SwarmError) -> None:
         super().__init__(error.message)

@@ -25,7 +25,7 @@ class Caller(Struct, frozen=True):
 
     A user has `user_id` and `key_id`, and neither `node_id` nor `role`: no rule for nodes admits a user.
 
-    `issued_at` and `expires_at` bound the caller's certificate, in seconds since the epoch. A stream that may outlive
+    `issued_at` and `expires_at` are the certificate's validity period, as Unix times. A stream that may outlive
     the certificate has to check that itself.
     """
 
@@ -80,7 +80,7 @@ def check_caller() -> None:
 
 
 def set_caller(caller: Caller, check: Check = _no_check, find_user: Callable[[], User] | None = None) -> None:
-    assert bool(caller.user_id) == (find_user is not None), "a user without a record would be taken for root"
+    assert bool(caller.user_id) == (find_user is not None), "a user without a record would be mistaken for root"
     _caller.set(caller)
     _check.set(check)
     _find_user.set(find_user)

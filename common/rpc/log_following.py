@@ -19,12 +19,12 @@ OpenLogStream = Callable[[LogOptions], AsyncIterator[LogMessage]]
 
 async def follow_logs(open_stream: OpenLogStream, options: LogOptions) -> AsyncIterator[LogMessage]:
     """Yield lines and notes until the service is removed. Raises Unavailable after a long outage of the managers."""
-    deduplicator, retry = LogDeduplicator(), ReconnectPolicy(may_be_silent=True)
+    deduplicator, policy = LogDeduplicator(), ReconnectPolicy(may_be_silent=True)
     request, has_started, started_at = options, False, SYSTEM_CLOCK.now()
     while True:
         try:
             async for message in open_stream(request):
-                retry.reset()
+                policy.reset()
                 has_started = True
                 new_lines = message if message.note else deduplicator.filter_new(message)
                 if new_lines is not None:
@@ -35,7 +35,7 @@ async def follow_logs(open_stream: OpenLogStream, options: LogOptions) -> AsyncI
                 raise
             return  # the service was removed meanwhile
         except Unavailable as error:
-            await retry.wait_or_raise(error)
+            await policy.wait_or_raise(error)
         # With tail=0 and no line received yet, the client still wants the lines written during the outage.
         if deduplicator.latest or options.tail == 0:
             deduplicator.restart()

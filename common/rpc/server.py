@@ -1,9 +1,9 @@
-"""Build a daemon's gRPC servers, with one interceptor (`AuthInterceptor`, the gate) that authorizes every call.
+"""Build a daemon's gRPC servers, with one interceptor (`AuthInterceptor`) that authorizes every call.
 
 There are three kinds of listener (`ListenerKind`): MUTUAL (requires a client certificate of this cluster), BOOTSTRAP
 (anonymous, over TLS that authenticates the server) and LOCAL (a unix socket that only the administrator can open). The
-gate derives the caller's identity from the connection, checks it against the method's rule, and converts a servicer's
-exceptions to a status. A user is also looked up in the cluster's state (user_gate.py).
+interceptor derives the caller's identity from the connection, checks it against the method's rule, and converts a
+servicer's exceptions to a status. A user is also looked up in the cluster's state (user_gate.py).
 """
 
 import asyncio
@@ -93,11 +93,11 @@ request may be serialized. For a stream it is the first message, or None.
 """
 
 FIRST_MESSAGE_SECONDS = 0.5
-"""How long the gate waits for the first message of a refused user's stream, in order to report it."""
+"""How long the interceptor waits for the first message of a refused user's stream, in order to report it."""
 
 
 class _NotAdmitted(Exception):
-    """Carries the gate's refusal to the handler, where the request is available."""
+    """Carries the interceptor's refusal to the handler, where the request is available."""
 
     def __init__(self, caller: Caller, error: PermissionDenied) -> None:
         super().__init__(error.message)
@@ -171,7 +171,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         caller = find_user = None
         try:
             direct_caller, certificate_pem = self._peer_identity(context, peer)
-            caller = direct_caller  # if the next step is refused, blame the direct caller
+            caller = direct_caller  # if the next step fails, the refusal names the direct caller
             caller = self._original_caller(direct_caller, context)
             self._check_certificates(caller, direct_caller, certificate_pem)
             rule = rule_of(method)
@@ -269,7 +269,8 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         """Raise PermissionDenied for a certificate that is foreign or no longer valid in this cluster."""
         if caller is None or caller.is_local:
             return
-        # A connection may outlive the certificate that opened it, and the blacklist ends with the certificate.
+        # A connection may outlive the certificate that opened it, and a removed node stays on the blacklist only until
+        # its certificate expires.
         if self._clock.now() > caller.expires_at:
             if caller.user_id:
                 raise PermissionDenied(
@@ -285,8 +286,9 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
 
 def _access_denied(caller: Caller | None, method: str, rule: Rule) -> PermissionDenied:
+    # Clients of earlier releases detect an unknown method by the words "it is open to nobody".
     return PermissionDenied(
-        f"{method} is not for {_describe_caller(caller)}: it is open to {rule}",
+        f"{method} cannot be called by {_describe_caller(caller)}: it is open to {rule}",
         remedy="Run the command on a manager." if caller and caller.role is Role.WORKER else "",
         reason=Reason.UNKNOWN_METHOD if rule == CLOSED else "",
     )
@@ -310,7 +312,7 @@ _UNKNOWN_METHOD = grpc.stream_unary_rpc_method_handler(_no_such_method)
 
 
 def _unexpected_error(method: str, error: Exception) -> SwarmError:
-    """A full disk can fail any call that writes, and is not an internal error."""
+    """Convert an unexpected exception. A full disk can fail any call that writes, so it is not an internal error."""
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
         where = f"the disk of {error.filename}" if error.filename else "the node's disk (`pyswarm info` there names it)"
         return ResourceExhausted(f"no space left on {where}", remedy=DISK_FULL_REMEDY)
@@ -337,7 +339,7 @@ def _status_of(
 def build_server(
     gate: AuthInterceptor, add_servicers: Sequence[AddServicer], *, interceptors: Sequence[Any] = ()
 ) -> grpc.aio.Server:
-    """Return a server behind `gate`; `interceptors` (the leader forwarder) come after it. Add ports, then start it."""
+    """Return a server that runs the auth interceptor, then `interceptors`. The caller adds ports and starts it."""
     server = grpc.aio.server(interceptors=[gate, *interceptors], options=OPTIONS)
     for add in add_servicers:
         add(_GenericHandlersOnly(server))
@@ -405,7 +407,7 @@ async def serve_unix(
     """Start a server on a unix socket that only its owner can open, and return it.
 
     The socket appears under its name only once it answers: its existence means readiness. `gate` replaces the
-    default one, and must be LOCAL too.
+    default auth interceptor, and must also have the listener kind LOCAL.
     """
     path.parent.mkdir(parents=True, exist_ok=True)
     gate = gate or AuthInterceptor(ListenerKind.LOCAL, cluster_id=cluster_id)

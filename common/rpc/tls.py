@@ -19,7 +19,7 @@ _NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME of OpenSSL's x509_vfy.h."""
 
 CERTIFICATE_READ_ATTEMPTS = 10
-"""How often a reader retries when a concurrent renewal replaces the files."""
+"""How many times a reader tries when a concurrent renewal replaces the files."""
 
 ROOT_CA = "root-ca.crt"
 CERTIFICATE = "node.crt"
@@ -63,7 +63,7 @@ def read_certificates(directory: Path) -> Certificates:
 
 
 def _read_unless_replaced(directory: Path) -> Certificates | None:
-    """Return None if the directory was replaced while its files were opened, which moves the first file."""
+    """Read the three files, or return None if the directory was replaced while they were being opened."""
     with (
         (directory / ROOT_CA).open("rb", buffering=0) as root,
         (directory / CERTIFICATE).open("rb", buffering=0) as certificate,

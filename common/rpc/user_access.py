@@ -42,7 +42,9 @@ def check_may_call(user: User, method: str, rule: Rule) -> None:
     """Raise PermissionDenied unless the user's role and scope allow the method."""
     name, action = user.spec.name, method.removeprefix("/pyswarm.v1.").replace("/", ".")
     if rule.user is None:
-        raise PermissionDenied(f"{method} is not for users: it is open to {rule}", remedy="Run it as root on the node.")
+        raise PermissionDenied(
+            f"{method} cannot be called by users: it is open to {rule}", remedy="Run it as root on the node."
+        )
     if user.spec.role < rule.user:
         role = rule.user.name.lower()
         # Admins cannot be limited to stacks, so the obvious command would fail for a scoped user.
@@ -61,7 +63,7 @@ def check_may_call(user: User, method: str, rule: Rule) -> None:
 
 
 def check_same_rights(user: User, *, admitted: User) -> None:
-    """Raise PermissionDenied if the role or scope has changed: an open call may have chosen its filters by them."""
+    """Raise PermissionDenied if the role or scope has changed: an open call may filter its results by the old ones."""
     if user is not admitted and replace(user.spec, expires_at=admitted.spec.expires_at) != admitted.spec:
         raise PermissionDenied(
             f"the role or scope of user {user.spec.name} was changed during the call", remedy="Run the command again."

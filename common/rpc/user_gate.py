@@ -1,4 +1,4 @@
-"""Admit a user's call: the part of the gate (server.py) that looks the caller up in the cluster's state."""
+"""Authorize a user's call for `AuthInterceptor` (server.py) by looking the user up in the cluster's state."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -22,26 +22,26 @@ class UserDirectory(Protocol):
 
 
 async def admit_user(caller: Caller, method: str, rule: Rule, users: UserDirectory, clock: Clock) -> Callable[[], User]:
-    """Return a function that returns the user for as long as the call stays authorized.
+    """Authorize the call, and return a function that rechecks the user's access and returns the current record.
 
-    Both raise PermissionDenied or NoLeader.
+    Both this function and the returned one raise PermissionDenied or NoLeader.
     """
 
     def look_up() -> User:
         return valid_user(users.find(caller.user_id), key_id=caller.key_id, now=clock.now())
 
     try:
-        admitted = look_up()
-        check_may_call(admitted, method, rule)
+        initial_user = look_up()
+        check_may_call(initial_user, method, rule)
     except (PermissionDenied, NoLeader):
         # A follower may not have applied the key or role that the leader has just granted.
         await users.catch_up()
-        admitted = look_up()
-        check_may_call(admitted, method, rule)
+        initial_user = look_up()
+        check_may_call(initial_user, method, rule)
 
     def find_user() -> User:
         user = look_up()
-        check_same_rights(user, admitted=admitted)
+        check_same_rights(user, admitted=initial_user)
         return user
 
     return find_user

@@ -62,7 +62,7 @@ TASK_FEATURES: Final = tuple(sorted({*_FEATURE_OF.values(), *_VALUE_FEATURES} - 
 """The features that native agents announce: all that tasks can require but WINDOWS_FEATURES and CLUSTER_VOLUMES."""
 
 ROOT_ROTATION: Final = "root-rotation"
-"""The agent follows a rotation of the root CA. No task needs this; a rotation needs it of every node."""
+"""The agent follows a rotation of the root CA. No task needs this; a rotation requires it on every node."""
 
 USAGE_SAMPLES: Final = "usage-samples"
 """The agent sends usage samples. No task needs this; statistics use it to explain missing figures."""
@@ -84,7 +84,7 @@ _NEW_PROBES: Final = frozenset({"HTTPS", "GRPC"})
 
 
 def older_agents(nodes: Sequence[Node]) -> tuple[str, ...]:
-    """Return the names of the nodes that do not notice vanished volumes or ports that are not served."""
+    """Return the names of the nodes whose agents are too old to report vanished volumes or unserved ports."""
     if not any(node.description.features for node in nodes):
         return ()  # features are not stored while a manager is older than 0.3
     return tuple(node_name(node) for node in nodes if predates(node, LOST_VOLUMES) or predates(node, SERVED_PORTS))
@@ -137,7 +137,7 @@ def _add_container_features(spec: ContainerSpec, features: list[str]) -> None:
 
 
 def _has_ordinal_or_address(text: str) -> bool:
-    """A template can reach a field without its full name, as in `with .Task` or `index .Task "Ordinal"`."""
+    """Whether a template uses the ordinal or an address, even indirectly, as in `index .Task "Ordinal"`."""
     if "Ordinal" not in text and "Address" not in text:
         return False
     return any("Ordinal" in action.inner or "Address" in action.inner for action in actions_in(text))

@@ -74,7 +74,7 @@ def engine_features(os: str) -> tuple[str, ...]:
 
 
 def basic_features(revision: Revision) -> tuple[str, ...]:
-    """Return the features that a task needs from among those that every native node has."""
+    """Return the basic features that a task needs. Every native node has them all."""
     template = revision.task_template
     features = {feature for container in containers_of(template) for feature in _container_features(container)}
     features.update(_limit_features(template.resources.limits))

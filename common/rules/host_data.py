@@ -45,7 +45,10 @@ def preferred_host_paths(spec: ServiceSpec) -> frozenset[str]:
 
 
 def movable_host_paths(spec: ServiceSpec) -> frozenset[str]:
-    """Return the host paths that a replica abandons if its node rejects it. A replica with a local volume waits."""
+    """Return the host paths that a replica leaves behind if its node rejects it and it moves to another node.
+
+    The result is empty for a replica with a local volume, which waits for its node instead of moving.
+    """
     return frozenset() if any(map(is_node_local_volume, mounts_of(spec.task_template))) else preferred_host_paths(spec)
 
 

@@ -20,7 +20,7 @@ def retention_key(reference: str) -> str:
     return parsed.digest or str(parsed)
 
 
-def image_retention_reason(digest: str, references: Iterable[str], kept: Mapping[str, str]) -> str:
+def image_retention_reason(digest: str, references: Iterable[str], retained: Mapping[str, str]) -> str:
     """Return the strongest reason to retain an image with this manifest and these names, or "" if there is none."""
-    reasons = {kept.get(key) for key in (digest, *(name.rpartition("@")[2] for name in references))}
+    reasons = {retained.get(key) for key in (digest, *(name.rpartition("@")[2] for name in references))}
     return next((reason for reason in (FOR_THE_CLUSTER, FOR_A_TASK, FOR_A_ROLLBACK) if reason in reasons), "")

@@ -1,7 +1,7 @@
 """Container settings that a node's kernel may not support, and Docker's warnings for them (pure).
 
-The runtime reports its `lacks` with its version, and runs the container without those settings. Any other unsupported
-setting is an error.
+The runtime lists the missing kernel features in `RuntimeVersion.lacks`, and runs containers without those settings.
+Any other unsupported setting is an error.
 """
 
 from collections.abc import Collection

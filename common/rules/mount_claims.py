@@ -22,7 +22,7 @@ _NODE_FILE_SYSTEMS: Final = frozenset({"tmpfs", "ramfs", "overlay"})
 
 
 class Scope(Enum):
-    """Which tasks reach the same data through one key."""
+    """The tasks for which one key refers to the same data."""
 
     NODE = "those on one node"
     HOST_PATH = "those on one node, and perhaps others: the administrator may have mounted a server there"
@@ -73,10 +73,10 @@ def blocking_claim(waiter: Writer, holder: Writer) -> Claim | None:
 
     Without `exclusive`, a task waits only for writers that are already stopping.
     """
-    is_leaving = holder.is_removed or (holder.is_stopping and holder.slot_key == waiter.slot_key)
+    is_ending = holder.is_removed or (holder.is_stopping and holder.slot_key == waiter.slot_key)
     for claim in waiter.claims:
         for held in holder.claims:
-            if claim.overlaps(held) and (is_leaving or claim.is_exclusive or held.is_exclusive):
+            if claim.overlaps(held) and (is_ending or claim.is_exclusive or held.is_exclusive):
                 return claim._replace(is_exclusive=claim.is_exclusive or held.is_exclusive)
     return None
 
@@ -101,7 +101,7 @@ def has_exclusive_mount(task_spec: TaskSpec) -> bool:
 
 
 def cluster_claim(name: str) -> Claim:
-    """Return the claim on a cluster volume. A task on another node has another copy, so a failover does not wait."""
+    """Return the claim on a cluster volume. It is per node: a failover uses another copy, and need not wait."""
     return Claim(f"volume {name}", Scope.NODE, f"cluster volume {name}", "/", is_exclusive=True)
 
 

@@ -40,7 +40,7 @@ def admits_platform(placement: Placement, node: Platform) -> bool:
     """Return whether a service's tasks may start on a node of this platform. An empty part matches anything.
 
     A 64-bit Linux node also takes an image that exists only for its 32-bit mode: it needs no emulation, and the runtime
-    runs a plain manifest of any architecture. From an index, the runtime picks only the node's own.
+    runs a plain manifest of any architecture. From an index, it picks only the node's architecture.
     """
     if not placement.platforms:
         return node.os != WINDOWS or asks_for_windows(placement)
@@ -68,8 +68,8 @@ def has_same_images(spec: ServiceSpec, deployed: ServiceSpec) -> bool:
 def kept_platforms(spec: ServiceSpec, deployed: ServiceSpec | None, *, adds_missing: bool = True) -> Platforms | None:
     """Return the deployed platforms if they still apply, or None if they must be looked up.
 
-    With `adds_missing`, a service without platforms has them looked up for its current images. A job never does,
-    because any change runs it again.
+    If `adds_missing` is true, also return None for a service that has no platforms yet. Jobs are exempt, because any
+    change to a job's spec runs it again.
     """
     if deployed is None or not has_same_images(spec, deployed):
         return None

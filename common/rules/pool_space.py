@@ -36,6 +36,6 @@ def pool_usage(report: PoolReport) -> PoolUsage:
         return PoolUsage()
     if report.capacity_bytes:
         return PoolUsage(report.capacity_bytes, report.used_bytes, report.available_bytes)
-    # An older runtime. The estimate lacks retained copies and standbys, so it reaches the threshold later.
+    # Older runtimes report no capacity. This estimate omits retained copies and standbys, so it warns later.
     used_bytes = sum(volume.used_bytes + volume.snapshot_bytes for volume in report.volumes)
     return PoolUsage(used_bytes + report.available_bytes, used_bytes, report.available_bytes)

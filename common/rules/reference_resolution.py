@@ -24,7 +24,7 @@ from pyswarm.proto.v1 import runtime_pb2
 if TYPE_CHECKING:
     from pyswarm.proto.model.objects import Node, Service, Task
 
-_LISTED_MAX: Final = 5
+_MATCHES_IN_ERROR_MAX: Final = 5
 _HEXADECIMAL: Final = re.compile(r"[0-9a-f]{1,64}")
 _LONG_ID_LENGTH: Final = 64
 _GLOBAL_SLOT: Final = "0"
@@ -39,9 +39,9 @@ class Candidate(NamedTuple):
     services: tuple[str, ...] = ()
     slots: tuple[str, ...] = ()
     nodes: tuple[str, ...] = ()
-    """These three hold every spelling of the task's service, slot and node."""
+    """`services`, `slots` and `nodes` hold every way to refer to the task's service, slot and node."""
     other_slots: tuple[str, ...] = ()
-    """A job's slot in the other numbering (see `task_candidate`), which counts when `slots` match nothing."""
+    """A job task's slot in the alternative numbering (see `task_candidate`), tried if `slots` match nothing."""
     rank: tuple[float, ...] = ()
     """The task with the highest rank in a slot is its current one."""
 
@@ -178,7 +178,7 @@ def _slot_spellings(slot: int, nodes: tuple[str, ...]) -> tuple[str, ...]:
 
 def _ambiguous(reference: str, matches: Sequence[Candidate]) -> InvalidArgument:
     labels = sorted(c.name if c.name.endswith(c.id) else f"{c.name} ({c.id[:12]})" for c in matches)
-    more = f" and {len(labels) - _LISTED_MAX} more" if len(labels) > _LISTED_MAX else ""
+    more = f" and {len(labels) - _MATCHES_IN_ERROR_MAX} more" if len(labels) > _MATCHES_IN_ERROR_MAX else ""
     # Clients of Docker's API look for these words.
     cause = f"{reference} is ambiguous" if "." in reference else f"Multiple IDs found with provided prefix: {reference}"
-    return InvalidArgument(cause, remedy=f"Give one of: {', '.join(labels[:_LISTED_MAX])}{more}.")
+    return InvalidArgument(cause, remedy=f"Give one of: {', '.join(labels[:_MATCHES_IN_ERROR_MAX])}{more}.")

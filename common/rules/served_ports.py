@@ -34,7 +34,10 @@ UNFINISHED_UPDATES: Final = (
 
 
 class PortProblem(Struct, frozen=True):
-    """`unserving` of a service's `running` tasks do not serve a port. `cause` and `remedy` describe the first."""
+    """A port that some tasks do not serve.
+
+    `unserving` counts those tasks, and `running` all running tasks. `cause` and `remedy` describe the first such task.
+    """
 
     cause: str
     remedy: str
@@ -93,7 +96,7 @@ def lost_ports(service: Service, task: Task) -> frozenset[int]:
 
 
 def lost_port_problem(service: Service, task: Task) -> PortProblem | None:
-    """Describe `lost_ports`, even for a task that is held or was stopped."""
+    """Describe the result of `lost_ports`, even for a task that is still starting or was stopped."""
     lost, listeners = lost_ports(service, task), task.status.listeners
     if not lost or listeners is None:
         return None

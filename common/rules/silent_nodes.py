@@ -1,4 +1,4 @@
-"""Recognize and describe silent nodes: their heartbeats have timed out, but the leader holds their eviction (pure).
+"""Recognize and describe silent nodes: their heartbeats have timed out, but the leader delays eviction (pure).
 
 The policy is in manager/dispatcher/eviction.py. Such a node is stored as UNKNOWN, which every release can read.
 """

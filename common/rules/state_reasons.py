@@ -1,8 +1,8 @@
 """Read the reason of a state (pure). This is the only module that parses a state's message text.
 
-A state has only text if an older manager or agent wrote it, or if it was written before all managers were upgraded. Its
+A state lacks a reason code if an older manager or agent wrote it, or if not all managers were upgraded yet. Its
 reason is then derived from the sentences of the releases up to stored format 3. Those patterns are frozen: they do not
-follow the catalogue in `proto/model/reasons.py`, and a new code needs none. They capture the arguments that code reads.
+follow the catalogue in `proto/model/reasons.py`, and new codes need no pattern. They capture only the arguments in use.
 """
 
 import re
@@ -21,7 +21,7 @@ _Patterns = Mapping[ReasonCode, re.Pattern[str]]
 
 
 def task_reason(status: TaskStatus) -> StateReason:
-    """Return the reason of the task's error, or without an error that of its message. Its code is "" if it has none."""
+    """Return the reason for the task's error if it has one, or else for its message. The code is "" if unknown."""
     if status.err:
         return _reason(status.reason, status.err, _task_errors)
     return _reason(status.reason, status.message, _task_messages)
@@ -40,7 +40,7 @@ def node_reason(status: NodeStatus) -> StateReason:
 
 
 def copy_origin(copy: VolumeCopy) -> StateReason:
-    """Return the operation that replaced this copy as the volume. The code is "" if it never was the volume."""
+    """Return the operation after which this copy stopped being the active one. The code is "" if it never was."""
     return _reason(copy.origin, copy.reason, _copies)
 
 

@@ -16,7 +16,7 @@ from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 PHASES: Final = {TaskState.PREPARING: "preparing", TaskState.STARTING: "starting", TaskState.RUNNING: "stopping"}
-"""The word before the reason, by the state in which an agent reports a wait."""
+"""The prefix of a wait message, for each state in which an agent reports a wait."""
 
 DETAIL: Final = str(ReasonCode.WAITING_FOR_CHECK.of(what="", output=""))
 """The separator before a check's output, which is hidden in tables and progress bars, where it would look alarming."""
@@ -144,7 +144,7 @@ def progress_due_at(task: Task, deadline_seconds: float, *, since: float) -> flo
 
 
 def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_seconds: float) -> float:
-    """Return how long a status may stay the same: the progress deadline, unless a pull's reports are rarer."""
+    """Return how long a status may stay unchanged: the progress deadline, or longer for pulls and port waits."""
     if _is_held_for_ports(status):
         return max(deadline_seconds, PORT_STALL_SECONDS_MIN)
     reason = task_reason(status)

@@ -38,7 +38,7 @@ def credential_spec_of(*, file: str, registry: str) -> str:
 
 
 def has_windows_paths(container: ContainerSpec) -> bool:
-    """A valid mount has a Windows path as its source only if its target is one too."""
+    """Check the working directory, mount targets and configs. A Windows mount source implies a Windows target."""
     if container.dir and is_drive_path(container.dir):
         return True
     if container.mounts and any(is_windows_path(mount.target) for mount in container.mounts):

@@ -35,7 +35,7 @@ def policy_of(mount: Mount) -> BackupPolicy:
 
 
 def backup_label_problems(mount: Mount) -> Iterator[Problem]:
-    """An empty target is valid: it turns backups off."""
+    """Yield the problems of a mount's backup labels. An empty target is valid: it turns backups off."""
     labels = mount.volume.labels if mount.volume else {}
     keys = [key for key in labels if key.startswith(TARGET_LABEL)]
     if not keys:

@@ -108,10 +108,10 @@ def nvidia_devices(directory: str, files: Iterable[str], uuids: Mapping[int, str
     ]
 
 
-def distinct_gpus(offered: Iterable[CdiDevice]) -> dict[str, CdiDevice]:
+def distinct_gpus(available: Iterable[CdiDevice]) -> dict[str, CdiDevice]:
     """Return each GPU once, under the name by which it is assigned. A name that is not just a number is preferred."""
     gpus: dict[object, CdiDevice] = {}
-    for device in offered:
+    for device in available:
         if device.kind.endswith(f"/{GPU}") and device.name != _ALL:
             identity = device.kind, frozenset(node.path for node in device.edits.device_nodes or ()) or device.name
             if identity not in gpus or not gpus[identity].name[:1].isalpha():
@@ -119,12 +119,12 @@ def distinct_gpus(offered: Iterable[CdiDevice]) -> dict[str, CdiDevice]:
     return {dev.name if dev.name.startswith(("GPU-", "MIG-")) else dev.full_name: dev for dev in gpus.values()}
 
 
-def select_devices(request: DeviceRequest, offered: Sequence[CdiDevice]) -> list[CdiDevice]:
+def select_devices(request: DeviceRequest, available: Sequence[CdiDevice]) -> list[CdiDevice]:
     """Return the devices that match a request. Raises FailedPrecondition with Docker's message."""
     if request.driver == CDI:
-        return _by_names(request.ids, {dev.full_name: dev for dev in offered})
+        return _by_names(request.ids, {dev.full_name: dev for dev in available})
     requested = set(request.capabilities)
-    gpu_devices = [dev for dev in offered if dev.kind.endswith(f"/{GPU}") and dev.kind.startswith(request.driver)]
+    gpu_devices = [dev for dev in available if dev.kind.endswith(f"/{GPU}") and dev.kind.startswith(request.driver)]
     if not gpu_devices or not requested <= _GPU_CAPABILITIES or not (requested or request.driver):
         raise FailedPrecondition(
             f'could not select device driver "{request.driver}" with capabilities: '

@@ -29,7 +29,7 @@ INSTALL_REMEDY: Final = (
 )
 
 SLOTS_MAX: Final = 500
-"""The maximum number of a service's slots with their own volumes. Their records are written with the service."""
+"""The maximum number of slots with their own volumes in one service. The volumes are written with the service."""
 
 STANDBY_MIN_SECONDS: Final = 10.0
 LIMIT_MIN_BYTES: Final = 1024 * 1024

@@ -10,7 +10,7 @@ from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 
 
 class ContentPolicy(Struct, frozen=True):
-    """Secrets are listed by name. A change that is neither kept nor rotated is refused."""
+    """Which changed secrets (by name) and configs a deploy keeps or rotates. Any other change is refused."""
 
     kept_secrets: frozenset[str] = frozenset()
     rotated_secrets: frozenset[str] = frozenset()
@@ -42,9 +42,9 @@ def content_policy(
     if not is_from_manifests:
         return REFUSE_CHANGES
     marked = filter(is_kept_with_volumes, (*secrets, *stored))
-    guarded = {secret.labels.get(VERSION_OF_LABEL, secret.name).casefold() for secret in marked}
-    unguarded = frozenset(name for name in names if name.casefold() not in guarded)
-    return ContentPolicy(rotated_secrets=unguarded, rotates_configs=True)
+    protected = {secret.labels.get(VERSION_OF_LABEL, secret.name).casefold() for secret in marked}
+    unprotected = frozenset(name for name in names if name.casefold() not in protected)
+    return ContentPolicy(rotated_secrets=unprotected, rotates_configs=True)
 
 
 def is_kept_with_volumes(secret: SecretSpec) -> bool:

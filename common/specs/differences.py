@@ -25,11 +25,13 @@ def differences(old: ServiceSpec, new: ServiceSpec) -> tuple[str, ...]:
 def hide_values(container: ContainerSpec, placeholder: str) -> ContainerSpec:
     """Return the container with the values of its variables and probe headers replaced, for display."""
 
-    def hidden(probe: HealthConfig) -> HealthConfig:
+    def mask_headers(probe: HealthConfig) -> HealthConfig:
         return replace(probe, headers=tuple(f"{name}: {placeholder}" for name, _ in _pairs(probe.headers, ":")))
 
     env = tuple(f"{entry.partition('=')[0]}={placeholder}" if "=" in entry else entry for entry in container.env)
-    return replace(container, env=env, healthcheck=hidden(container.healthcheck), readiness=hidden(container.readiness))
+    return replace(
+        container, env=env, healthcheck=mask_headers(container.healthcheck), readiness=mask_headers(container.readiness)
+    )
 
 
 def _differences(path: str, old: Any, new: Any) -> Iterator[str]:
@@ -40,14 +42,14 @@ def _differences(path: str, old: Any, new: Any) -> Iterator[str]:
             yield from _differences(f"{path}.{name}" if path else name, getattr(old, name), getattr(new, name))
     elif path.endswith((".env", ".headers")):
         separator = "=" if path.endswith(".env") else ":"
-        lines = list(_keys(path, dict(_pairs(old, separator)), dict(_pairs(new, separator)), hides=True))
+        lines = list(_keys(path, dict(_pairs(old, separator)), dict(_pairs(new, separator)), hide_values=True))
         yield from lines or [f"{path}: order changed"]
     elif path.endswith(".companions"):
         yield from _companions(path, old, new)
     elif path.endswith(".routes"):
         yield from list(_routes(path, old, new)) or [f"{path}: order changed"]
     elif isinstance(old, Mapping) and isinstance(new, Mapping):
-        yield from _keys(path, old, new, hides=False)
+        yield from _keys(path, old, new, hide_values=False)
     else:
         yield f"{path}: {_format_value(old)} -> {_format_value(new)}"
 
@@ -80,12 +82,12 @@ def _format_route(route: Route) -> str:
     return f"{format_route(route)} ({', '.join(details)})" if details else format_route(route)
 
 
-def _keys(path: str, old: Mapping[str, Any], new: Mapping[str, Any], *, hides: bool) -> Iterator[str]:
+def _keys(path: str, old: Mapping[str, Any], new: Mapping[str, Any], *, hide_values: bool) -> Iterator[str]:
     for key in sorted(old.keys() | new.keys()):
         if old.get(key) == new.get(key):
             continue
         change = "added" if key not in old else "removed" if key not in new else "changed"
-        show_values = change == "changed" and not hides and key not in SECRET_OPTIONS
+        show_values = change == "changed" and not hide_values and key not in SECRET_OPTIONS
         values = f": {_format_value(old[key])} -> {_format_value(new[key])}" if show_values else ""
         yield f"{path}: {key} {change}{values}"
 
@@ -102,7 +104,7 @@ def _format_value(value: Any) -> str:
     if isinstance(value, tuple):
         return ", ".join(_format_value(item) for item in value)
     if isinstance(value, NetworkReference):
-        # Not its id, which is meaningless for a network that is only planned.
+        # Show the name: a network that is only planned has no meaningful id.
         details = [*value.aliases, *(f"{key}={item}" for key, item in value.options.items())]
         details += (f"ready alias {alias}" for alias in value.ready_aliases)
         details += (f"task alias {alias}" for alias in value.task_aliases)

@@ -1,6 +1,6 @@
 """Service keys that `docker stack deploy` and pyswarm's first release ignore with a warning (pure).
 
-Files with these keys deploy there, so they must also deploy here: such a key is applied where a node allows it, and
+Stack files with these keys must therefore keep deploying. Such a key is applied where a node allows it, and
 otherwise dropped with a warning (docs/decisions/090-what-services-may-have.md).
 """
 

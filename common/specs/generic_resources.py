@@ -1,7 +1,7 @@
 """Parse and format generic resources in Docker's syntax: `gpu=2`, `gpu=GPU-7a1c` (pure).
 
 A number after the equals sign counts units, and a word names one. A node lists the units that it has; a service
-reserves a number of one kind, and its tasks learn which they got. Units are only counted, not isolated; but see
+reserves a number of one kind, and each task is told its units. Units are counted, not isolated; for GPUs see
 gpu_reservations.py.
 """
 

@@ -46,20 +46,20 @@ def units_by_container(task: TaskSpec, assigned: Sequence[GenericResource]) -> l
     """
     if not task.companions:
         return [tuple(assigned)]
-    taken: Counter[str] = Counter()
+    used_counts: Counter[str] = Counter()
 
-    def share(needs: Iterable[GenericResource]) -> Iterator[GenericResource]:
+    def allocate(needs: Iterable[GenericResource]) -> Iterator[GenericResource]:
         for need in needs:
             named = [unit for unit in assigned if unit.kind == need.kind and unit.name]
-            yield from named[taken[need.kind] :][: need.count] if named else [need]
+            yield from named[used_counts[need.kind] :][: need.count] if named else [need]
 
-    shares = []
+    allocations = []
     for companion in task.companions:
         needs = companion.resources.reservations.generic
-        shares.append(tuple(share(needs)))
+        allocations.append(tuple(allocate(needs)))
         if companion.kind is CompanionKind.SIDECAR:
-            taken.update({need.kind: need.count for need in needs})
-    return [tuple(share(task.resources.reservations.generic)), *shares]
+            used_counts.update({need.kind: need.count for need in needs})
+    return [tuple(allocate(task.resources.reservations.generic)), *allocations]
 
 
 def with_gpus_named(confinement: Confinement, assigned: Iterable[GenericResource]) -> Confinement:

@@ -68,7 +68,7 @@ MIB: Final = 1024 * 1024
 _JSON_FILES: Final = (10 * MIB, 3)
 """The default size and number of files of json-file, which Docker does not limit."""
 _LOCAL_FILES: Final = (20 * MIB, 5)
-"""The same for the driver `local` and for the cache, as in Docker."""
+"""The default size and number of files for the driver `local` and for the cache, as in Docker."""
 _JSON_LINE_BYTES: Final = 70
 _LOCAL_LINE_BYTES: Final = 27
 """The bytes that Docker's two file formats add to each line."""

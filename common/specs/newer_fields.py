@@ -1,8 +1,8 @@
 """Keep a client of an earlier release from removing the settings that it does not know (pure).
 
-A client updates a service by reading its spec and writing it back. The second release's Docker API drops
-unknown fields on the way: the service would lose its sidecars, and a secret in a variable would become a file.
-Such an update has none of these fields left. A client that intends to remove the last of them says so in the request.
+A client updates a service by reading its spec and writing it back. The second release's Docker API drops unknown fields
+when it does so: the service would lose its sidecars, and a secret in a variable would become a file. An update that
+removes all newer fields is therefore refused, unless the request sets `removes_newer_fields`.
 """
 
 from typing import Final

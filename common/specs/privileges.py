@@ -22,9 +22,10 @@ TOO_OLD: Final = "pyswarm too old for these settings"
 
 
 class Privilege(NamedTuple):
-    """`setting` is the field of `Allowance` that grants it, and `entry` the value that a list field must contain.
+    """A privilege that a task needs.
 
-    Without a setting, any agent that supports node policies is enough.
+    `setting` is the field of `Allowance` that grants it. If that field is a list, it must contain `entry`. An empty
+    `setting` only requires an agent that supports node policies.
     """
 
     setting: str = ""
@@ -89,7 +90,7 @@ def remedy_for(privileges: Sequence[Privilege], node: NodeDescription, name: str
 
 
 def with_records(container: ContainerSpec, confinement: Confinement, tuning: Tuning) -> ContainerSpec:
-    """Return the container with both records set, or None for a record that has only defaults."""
+    """Return the container with this confinement and tuning. Either is stored as None if it has only defaults."""
     return replace(
         container,
         confinement=None if confinement == Confinement() else confinement,

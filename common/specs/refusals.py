@@ -1,4 +1,4 @@
-"""Why a user may not write something: the managers report refusals, and the CLI finds them in the stack file (pure).
+"""Refusals of a user's writes: the managers report them, and the CLI locates them in the stack file (pure).
 
 An error has one line for each refusal, `SUBJECT: FIELD: MESSAGE`. That form is part of the protocol.
 """

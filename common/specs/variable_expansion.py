@@ -82,7 +82,7 @@ def check_variable_value(name: str, value: bytes, *, source: str) -> None:
 
 
 def split_references(text: str) -> Iterator[str | Reference]:
-    """Yield the literal parts and the references of `text`. `$$` is one `$`, and so is any `$` that opens nothing."""
+    """Yield the literal parts and the references of `text`. `$$` is one `$`, and any other lone `$` is literal."""
     last_closer, start = text.rfind(")"), 0
     while (dollar := text.find("$", start)) >= 0:
         yield text[start:dollar]

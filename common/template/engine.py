@@ -45,7 +45,7 @@ def render(template: str, value: Any) -> str:
 def compile_template(template: str, **functions: Callable[..., Any]) -> Callable[[Any], str]:
     """Compile a template to render many values. Raises InvalidArgument if it is invalid for any input.
 
-    `functions` implements those of `template_functions.CALLER_FUNCTIONS` that are available.
+    The keyword arguments implement whichever of `CALLER_FUNCTIONS` (functions.py) the caller supports.
     """
     parts, _ = _parts(_tokens(template), ends=(), depth=0)
     return lambda value: parts(Scope(value, ChainMap({"$": value, **functions}), WorkBudget()))

@@ -9,7 +9,7 @@ _VERB = re.compile(r"%([-+ 0#]*\d*(?:\.\d+)?)([a-zA-Z%])")
 _DIGITS = re.compile(r"\d+")
 _WIDTH_DIGITS_MAX = 4
 _JOINED_CHARACTERS_MAX = 16 * 1024**2
-_NOTHING = object()
+_MISSING = object()
 _AS_TEXT = {"s", "v", "t"}
 
 
@@ -48,8 +48,8 @@ def _printf(template: str, *values: Any) -> str:
             return "%"
         if any(len(number) > _WIDTH_DIGITS_MAX for number in _DIGITS.findall(flags)):
             raise ValueError("the width is too large")
-        value = next(remaining, _NOTHING)
-        if value is _NOTHING:
+        value = next(remaining, _MISSING)
+        if value is _MISSING:
             raise ValueError("fewer values than verbs")
         if letter in _AS_TEXT:
             return _padded(text_of(value), flags)

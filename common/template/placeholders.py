@@ -177,7 +177,7 @@ def nested_fields(values: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _with_ordinal(values: Mapping[str, str]) -> Mapping[str, str]:
-    """Tasks of a global service have slot 0, and no ordinal."""
+    """Add `.Task.Ordinal`, except for tasks of a global service, which have slot 0 and no ordinal."""
     slot = values.get(".Task.Slot", "")
     return {".Task.Ordinal": str(int(slot) - 1), **values} if slot.isdecimal() and int(slot) else values
 

@@ -31,5 +31,5 @@ def ordinal_problems(spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def _uses_ordinal(text: str) -> bool:
-    """A template can reach a field without its full name, as in `with .Task` or `index .Task "Ordinal"`."""
+    """Whether a template uses the ordinal, even indirectly, as in `with .Task` or `index .Task "Ordinal"`."""
     return "Ordinal" in text and any("Ordinal" in action.inner for action in actions_in(text))

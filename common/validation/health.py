@@ -66,7 +66,7 @@ def _check_problems(what: str, config: HealthConfig) -> Iterator[Problem]:
 
 
 def _header_problems(what: str, config: HealthConfig) -> Iterator[Problem]:
-    """The messages leave out the values, which may be credentials."""
+    """Yield the problems of a check's headers. The messages omit the values, which may be credentials."""
     if not config.test or config.test[0] not in HTTP_KINDS:
         yield Problem(f"the {what} has headers but sends no HTTP request", "Remove them, or use HTTP or HTTPS.")
     for number, header in enumerate(config.headers, 1):

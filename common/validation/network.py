@@ -54,7 +54,7 @@ def validate_network(spec: NetworkSpec, *, is_node_local: bool = False) -> None:
 
 
 def network_problems(spec: NetworkSpec, *, is_node_local: bool = False) -> Iterator[Problem]:
-    """Yield what is wrong with `spec`, so that a stack file's reader can add its line numbers.
+    """Yield the problems of `spec` one by one, so that the stack file loader can add line numbers.
 
     Only a node-local network allocates IPv6 addresses independently of IPv4.
     """

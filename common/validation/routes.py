@@ -81,7 +81,7 @@ def route_problems(route: Route) -> Iterator[Problem]:
 
 
 def needs_own_certificate(host: str) -> bool:
-    """An ACME server issues no wildcard certificate for an HTTP challenge; the local CA does."""
+    """Whether the host is a public wildcard. ACME's HTTP challenge cannot certify one; the local CA can."""
     return is_wildcard(host) and not is_private_host(host)
 
 

@@ -79,7 +79,7 @@ def validate_cluster_spec(spec: ClusterSpec) -> None:
 
 
 def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
-    """Yield what is wrong with `spec`, so that a stack file's reader can add its line numbers."""
+    """Yield the problems of `spec` one by one, so that the stack file loader can add line numbers."""
     template = spec.task_template
     yield from _name_problems("service name", spec.name)
     yield from label_problems(spec.labels)
@@ -196,7 +196,7 @@ def _job_problems(spec: ServiceSpec) -> Iterator[Problem]:
     """A changed job is run again instead of getting a rolling update (SwarmKit controlapi/service.go)."""
     if not spec.mode.is_job:
         return
-    # The progress deadline also ends a command that follows a job.
+    # The progress deadline is allowed, because it also limits how long the CLI waits for a job.
     allowed = UpdateConfig(progress_deadline_seconds=spec.update_config.progress_deadline_seconds)
     if spec.update_config != allowed or spec.rollback_config != UpdateConfig():
         yield Problem("a job cannot have update or rollback settings", "Remove them: updating a job runs it again.")
@@ -233,7 +233,7 @@ def _update_problems(what: str, config: UpdateConfig) -> Iterator[Problem]:
 def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
     if endpoint.mode not in ("", "vip", "dnsrr"):
         yield Problem(f"endpoint mode {endpoint.mode!r} is unknown", "Endpoint modes are vip and dnsrr.")
-    taken: set[tuple[str, int]] = set()
+    published: set[tuple[str, int]] = set()
     for port in endpoint.ports:
         label = f"{port.published_port}:{port.target_port}/{port.protocol}"
         if port.protocol not in ("tcp", "udp", "sctp"):
@@ -249,11 +249,11 @@ def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
                 "Publish with mode host, or use endpoint mode vip.",
             )
         key = (port.protocol, port.published_port)
-        if port.published_port and key in taken:
+        if port.published_port and key in published:
             yield Problem(
                 f"port {port.published_port}/{port.protocol} is published twice", "Publish each port once in a service."
             )
-        taken.add(key)
+        published.add(key)
 
 
 def _node_problems(spec: NodeSpec) -> Iterator[Problem]:

@@ -1,4 +1,4 @@
-"""Validate the task volumes of a task, whose containers share one by naming the same source (pure)."""
+"""Validate task volumes, which a task's containers share by mounting the same source (pure)."""
 
 import re
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
 """Recognise the host names of Amazon ECR and Azure Container Registry (pure).
 
-A node trades its machine identity for a token only at a host that passes here, so the patterns are strict: each one
+A node sends its machine identity only to hosts that match these patterns, so the patterns are strict: each one
 ends in a domain that the cloud controls.
 """
 

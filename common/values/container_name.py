@@ -1,4 +1,4 @@
-"""The display name of a container and what it belongs to, the same in every component (pure)."""
+"""Derive a container's display name and its task in the same way in every component (pure)."""
 
 from typing import TYPE_CHECKING, Final
 

@@ -20,7 +20,7 @@ def parse_keys(text: str) -> bytes:
 
 
 class DetachKeys:
-    """Detects the sequence across chunks of input. Bytes that may begin it are held back until they do not match."""
+    """Detects the sequence across chunks of input. A partial match is buffered until it completes or fails."""
 
     def __init__(self, keys: bytes) -> None:
         self._keys = keys

@@ -8,11 +8,11 @@ CACHE_SIZE = 1_024
 
 def derive_ipv6(address: str, *, subnet: str, subnet6: str) -> str:
     """Return the address at the same offset in `subnet6` as `address` has in `subnet`."""
-    return str(IPv6Address(int(IPv4Address(address)) + _distance(subnet, subnet6)))
+    return str(IPv6Address(int(IPv4Address(address)) + _subnet_offset(subnet, subnet6)))
 
 
 @lru_cache(maxsize=CACHE_SIZE)
-def _distance(subnet: str, subnet6: str) -> int:
+def _subnet_offset(subnet: str, subnet6: str) -> int:
     return int(IPv6Network(subnet6).network_address) - int(IPv4Network(subnet).network_address)
 
 

@@ -4,7 +4,7 @@ from msgspec import Struct
 
 
 class RequiredVolume(Struct, frozen=True, omit_defaults=True):
-    """`service` wrote the volume on this node. With `is_inherited`, an earlier service of the same name did."""
+    """`service` wrote the volume on this node, or an earlier service of that name did if `is_inherited` is set."""
 
     service: str
     is_inherited: bool = False

@@ -1,7 +1,7 @@
 """Parse resolv.conf(5), and identify DNS servers that listen on the host's loopback (pure).
 
-A container has its own loopback interface. It reaches such a server at its address for the host, from which the
-worker's rules forward the queries.
+A container has its own loopback interface. It therefore sends its queries to the host's address, and the
+worker's firewall rules forward them to such a server.
 """
 
 from typing import Final, NamedTuple
@@ -16,7 +16,7 @@ RESOLVER_FILES: Final = ("/etc/resolv.conf", "/run/systemd/resolve/resolv.conf")
 
 
 class DnsDefaults(NamedTuple):
-    """`dns`, `dns-search` and `dns-opts` of config.toml. Each overrides the host's, and a container's overrides it."""
+    """The DNS defaults in config.toml. They override the host's settings, and a container's own override them."""
 
     servers: tuple[str, ...] = ()
     search: tuple[str, ...] = ()

@@ -15,7 +15,7 @@ from pyswarm.deploy.machines.interface import DeployError
 
 RETRY_REMEDY = "Fix that and run the same command again: it resumes."
 
-_LOG_IN = "Log in with `aws configure` or `aws sso login`, or select a profile with AWS_PROFILE."
+_LOGIN_REMEDY = "Log in with `aws configure` or `aws sso login`, or select a profile with AWS_PROFILE."
 _ATTEMPTS = 6
 _BAD_CREDENTIALS = {
     "AuthFailure", "ExpiredToken", "ExpiredTokenException", "InvalidAccessKeyId", "InvalidClientTokenId",
@@ -32,9 +32,8 @@ class AwsError(DeployError):
     def __init__(self, action: str, *, kind: str, text: str) -> None:
         remedy = RETRY_REMEDY
         if kind in _BAD_CREDENTIALS:
-            remedy = (
-                f"{_LOG_IN} If the credentials are good, check this machine's clock and that the region is enabled."
-            )
+            advice = "If the credentials are good, check this machine's clock and that the region is enabled."
+            remedy = f"{_LOGIN_REMEDY} {advice}"
         elif kind in _DENIED:
             remedy = "docs/guides/aws.md lists the required permissions."
         super().__init__(f"AWS rejected {action}: {text} ({kind})", remedy=remedy)
@@ -89,7 +88,7 @@ class AwsApi:
             name = f"{service}:{error.operation_name}"
             raise AwsError(name, kind=details.get("Code") or "", text=details.get("Message") or "") from error
         except _NO_CREDENTIALS as error:
-            raise DeployError(f"no credentials for AWS: {error}", remedy=_LOG_IN) from error
+            raise DeployError(f"no credentials for AWS: {error}", remedy=_LOGIN_REMEDY) from error
         except exceptions.MissingDependencyException as error:
             raise DeployError(
                 f"a library that boto3 needs for these credentials is missing: {error}",

@@ -37,7 +37,7 @@ def zones_for(api: AwsApi, sizes: Sequence[str], *, among: Sequence[str] = ()) -
         item["ZoneName"]
         for item in api.call("ec2", "describe_availability_zones", Filters=regular_zones)["AvailabilityZones"]
     }
-    offered: dict[str, set[str]] = {size: set() for size in sizes}
+    zones_by_size: dict[str, set[str]] = {size: set() for size in sizes}
     for item in api.paginate(
         "ec2",
         "describe_instance_type_offerings",
@@ -45,22 +45,22 @@ def zones_for(api: AwsApi, sizes: Sequence[str], *, among: Sequence[str] = ()) -
         LocationType="availability-zone",
         Filters=[{"Name": "instance-type", "Values": list(sizes)}],
     ):
-        offered[item["InstanceType"]] |= {item["Location"]} & zones
+        zones_by_size[item["InstanceType"]] |= {item["Location"]} & zones
     remedy = (
         f"Choose other instance types; `aws ec2 describe-instance-type-offerings --region {api.region}` lists them."
     )
-    for size, size_zones in offered.items():
+    for size, size_zones in zones_by_size.items():
         if not size_zones:
             raise DeployError(f"instance type {size} is not available in {api.region}", remedy=remedy)
         if among and size_zones != zones:
             raise DeployError(f"{size} is not available in the cluster's zone {min(zones - size_zones)}", remedy=remedy)
-    if not (common := zones.intersection(*offered.values())):
+    if not (common := zones.intersection(*zones_by_size.values())):
         raise DeployError(f"no zone of {api.region} offers all of {', '.join(sizes)}", remedy=remedy)
     return sorted(common)[:3]
 
 
 def vcpus_by_size(api: AwsApi, config: AwsConfig) -> dict[str, int]:
-    """Return each size's vCPUs. Raises for one that cannot run the package."""
+    """Return the number of vCPUs of each instance type. Raises if a type cannot run the package."""
     vcpus = {}
     for info in api.paginate("ec2", "describe_instance_types", "InstanceTypes", InstanceTypes=list(config.sizes)):
         size = info["InstanceType"]

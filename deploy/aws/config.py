@@ -14,7 +14,7 @@ from pyswarm.deploy.machines.package_requirements import DEBIAN_12, DEBIAN_13, U
 CLUSTER_TAG = "pyswarm:cluster"
 ROLE_TAG = "pyswarm:role"
 MANAGER_ROOT_GIB = 10
-"""As in cluster.yaml."""
+"""The size of a manager's root disk. It must match cluster.yaml."""
 IMMUTABLE_PARAMETERS = ("SshPublicKey", "Image", "RootDevice", "Network", "Zone1", "Zone2", "Zone3")
 """Parameters that keep their initial value: changing one would replace the machines' infrastructure."""
 
@@ -47,7 +47,7 @@ SYSTEMS = {
 _DEFAULT_SIZES = {"amd64": "t3.medium", "arm64": "t4g.medium"}
 _PROCESSORS = {"amd64": "amd64", "x86_64": "amd64", "arm64": "arm64", "aarch64": "arm64"}
 _SLOTS = {"admin-from": 4, "publish": PORT_SLOTS, "publish-from": 4, "worker-size": 4}
-"""How many numbered parameters the template has."""
+"""How many numbered parameters the template has for each repeatable option."""
 _SSH_PORT = 22
 _RESERVED_PORTS = {"tcp": (_SSH_PORT, 2377, 2378, 7946, 7947), "udp": (4789, 4790)}
 _BUILT_FOR = re.compile(r"-py(3\.[0-9]{1,3})[-_]([a-z0-9_]{1,20})\.(?:deb|tar\.gz)$")

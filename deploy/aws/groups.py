@@ -99,7 +99,8 @@ class AutoScalingGroups:
             messages += [
                 f"failed to launch a {role}: {activity.get('StatusMessage', activity.get('Description'))}"
                 for activity in response["Activities"]
-                # An instance that dies right after its launch, as without its disk's key, counts as cancelled.
+                # An instance that dies right after its launch, for example without access to its disk's KMS key, is
+                # reported as cancelled.
                 if activity["StatusCode"] in ("Failed", "Cancelled") and activity["StartTime"] >= since
             ]
         return list(dict.fromkeys(messages))

@@ -203,7 +203,7 @@ class AwsProvider:
         return state
 
     def _is_unrecoverable(self, state: StackState) -> bool:
-        """Return whether the stack is half deleted or some managers never started: its board may list dead ones."""
+        """Return whether the stack is half deleted, or some managers never started and may still be listed in SSM."""
         if state.status in ("ROLLBACK_COMPLETE", "ROLLBACK_FAILED", "DELETE_FAILED", "DELETE_IN_PROGRESS"):
             return True
         return state.status == "CREATE_FAILED" and not self._stack.has_created(state, "ManagerGroup")

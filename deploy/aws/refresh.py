@@ -11,20 +11,20 @@ from pyswarm.deploy.cloud_init import user_data
 
 TEMPLATE = Path(__file__).with_name("cluster.yaml")
 
-_BEGINNING = "Fn::Base64: !Sub |\n"
+_USER_DATA_START = "Fn::Base64: !Sub |\n"
 _INDENT = " " * 12
-_END = re.compile(r"\n+(?! {12}|\n)")
+_USER_DATA_END = re.compile(r"\n+(?! {12}|\n)")
 """Matches the line breaks that end the embedded copy."""
 _SETTINGS = re.compile(r'\{"provider": "aws".*')
 
 
 def refreshed(template: str) -> str:
-    first, *sections = template.split(_BEGINNING)
-    return _BEGINNING.join([first, *map(_replace_user_data, sections)])
+    first, *sections = template.split(_USER_DATA_START)
+    return _USER_DATA_START.join([first, *map(_replace_user_data, sections)])
 
 
 def _replace_user_data(section: str) -> str:
-    end = next(_END.finditer(section)).start() + 1
+    end = next(_USER_DATA_END.finditer(section)).start() + 1
     return textwrap.indent(user_data(_SETTINGS.findall(section[:end])[-1]), _INDENT) + section[end:]
 
 

@@ -28,7 +28,7 @@ class StackState:
 
     @property
     def is_failed(self) -> bool:
-        """Whether an update has to disable rollback, and therefore cannot replace a resource."""
+        """Whether the last operation failed. The next update must disable rollback, so it cannot replace resources."""
         return self.status in ("CREATE_FAILED", "UPDATE_FAILED")
 
     @property
@@ -60,7 +60,7 @@ class Stack:
             raise
 
     def has_created(self, state: StackState, resource: str) -> bool:
-        """Whether the resource has ever been complete."""
+        """Whether the resource was ever created successfully."""
         resources = self.api.paginate(
             "cloudformation", "list_stack_resources", "StackResourceSummaries", StackName=state.id
         )

@@ -1,4 +1,4 @@
-"""The `deploy/boot` cloud interface on Azure: identity, the board in blobs, tokens in vaults, and scheduled events.
+"""The `deploy/boot` cloud interface on Azure: identity, shared state in blobs, tokens in vaults, scheduled events.
 
 Calls are made as the machine's managed identity. Each call is a single attempt; `deploy/boot` retries.
 """
@@ -241,7 +241,7 @@ def _code_in(content: bytes) -> str:
 
 
 def _seconds_until(date: str, now: float) -> float:
-    """An event that has started has no date."""
+    """Return the seconds until an event's date, or 0 for an event that has started, which has no date."""
     try:
         return max(0.0, email.utils.parsedate_to_datetime(date).timestamp() - now)
     except ValueError:

@@ -17,7 +17,7 @@ def refreshed() -> str:
 
 
 def _lines(text: str) -> list[str]:
-    """Azure evaluates a string in brackets as an expression, unless the opening bracket is doubled."""
+    """Split text into lines. Double the opening bracket of a line in brackets, or Azure would evaluate it."""
     return [f"[{line}" if line.startswith("[") and line.endswith("]") else line for line in text.split("\n")]
 
 

@@ -1,9 +1,9 @@
-"""Records and keys of the board, the cloud key-value store through which machines coordinate. Pure.
+"""Records and keys of the shared key-value store in the cloud (the "board") through which machines coordinate. Pure.
 
    claim-N      created once: which machine may found the cluster in term N, and since when
    outcome-N    created once: by the claimant on success, or by another manager when the claim has expired
    managers     where to join; first written after an outcome with `is_founded`
-   newcomer     a manager that waits for a dead one to be removed
+   newcomer     a new manager that is waiting for a dead one to be removed
 
 Fields added by later versions are ignored.
 """

@@ -43,8 +43,8 @@ class TerminationNotice:
 class Cloud(Protocol):
     async def identity(self) -> Identity: ...
 
-    # The board: strings of less than 4 kB under keys of [a-z0-9-]. Each cluster has one board, deleted with it.
-    # Managers read and write; workers only read the key `managers`. Nothing on it is secret.
+    # The cluster's shared key-value store (board.py): strings of less than 4 kB under keys of [a-z0-9-]. It is deleted
+    # with the cluster. Managers read and write; workers only read the key `managers`. Nothing in it is secret.
 
     async def read(self, key: str) -> str | None:
         """Return None if there is no such key. The value may be a few seconds stale."""
@@ -54,7 +54,7 @@ class Cloud(Protocol):
 
     async def write(self, key: str, text: str) -> None: ...
 
-    # Two secrets of less than 1 kB. Managers read and write both; workers read the workers' one.
+    # One secret of less than 1 kB for each role. Managers read and write both; workers read only the worker secret.
 
     async def read_secret(self, role: Role) -> str | None:
         """Return None if there is none yet. A template's placeholder value may be returned as it is."""
@@ -68,7 +68,7 @@ class Cloud(Protocol):
         """Report that the machine can be terminated now, if the cloud waits for that."""
 
     async def signal(self, *, succeeded: bool, reason: str) -> None:
-        """Report the outcome of the first boot to the template. It is not an error if no template waits any more."""
+        """Report the outcome of the first boot to the cloud's deployment service, which may no longer be waiting."""
 
 
 class Connect(Protocol):

@@ -21,10 +21,10 @@ class BootState(Struct, frozen=True):
     """The state that a machine stores on its disk."""
 
     founding: int = 0
-    """The term in which this machine began to found a cluster, as long as the outcome is unknown."""
+    """The term in which this machine began to found a cluster. It is reset to 0 once the outcome is known."""
     was_member: bool = False
     last_signal: str = msgspec.field(default="", name="told")
-    """The signal last sent to the template: `failure` or `success`."""
+    """The outcome last reported to the cloud's deployment service: `failure` or `success`."""
     retired_in: str = ""
     """The id of the boot in which a termination notice arrived."""
 
@@ -66,7 +66,7 @@ class NoAction:
 
 @dataclass(frozen=True)
 class Wait:
-    why: str
+    reason: str
 
 
 @dataclass(frozen=True)
@@ -93,7 +93,7 @@ class ConfirmFounded:
 class Abandon:
     """Leave a cluster that the machine no longer belongs to, and start over."""
 
-    why: str
+    reason: str
 
 
 @dataclass(frozen=True)

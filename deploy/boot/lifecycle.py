@@ -1,4 +1,4 @@
-"""A cloud machine's lifecycle: become a node, signal the template, stay joined, and leave on a termination notice."""
+"""A cloud machine's lifecycle: become a node, report the outcome, stay joined, and leave on a termination notice."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -107,10 +107,10 @@ class Lifecycle:
                     is_node.set()
                     pause, waiting.last, attempt, failures = MAINTENANCE_SECONDS, "", 0, 0
                 elif isinstance(step, joining.Wait):
-                    waiting.add(step.why)
+                    waiting.add(step.reason)
                 elif isinstance(step, joining.RequestRemoval):
                     waiting.add("a manager is unreachable; this machine joins once that manager recovers or is removed")
-                elif step != previous_step:  # a repeated step means that the board does not show the write yet
+                elif step != previous_step:  # A repeated step means that the shared store does not show the write yet.
                     pause = 0.0
                 previous_step = step
             except SwarmError as error:
@@ -122,7 +122,7 @@ class Lifecycle:
             await asyncio.sleep(pause)
 
     def _pause_seconds(self, attempt: int, cap_seconds: float) -> float:
-        """Managers do not back off: there are few of them, and all other machines wait for them."""
+        """Return the retry delay. Managers do not back off: there are few, and all other machines wait for them."""
         if self.machine.role == "manager":
             return RETRY_SECONDS
         return Backoff(RETRY_SECONDS, cap_seconds).delay_seconds(attempt, self.entropy.uniform(0, 1))
@@ -147,7 +147,7 @@ class Lifecycle:
             log.error("failed to join the cluster in time; still retrying", reason=failure)
         self.files.write_outcome(failure)
         await retry_logged(
-            send, event="failed to signal the outcome to the template", pause_seconds=MAINTENANCE_SECONDS
+            send, event="failed to report the boot outcome to the cloud", pause_seconds=MAINTENANCE_SECONDS
         )
         self.files.write(replace(self.files.read(), last_signal="failure" if failure else "success"))
 

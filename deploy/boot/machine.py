@@ -24,7 +24,9 @@ from pyswarm.proto.errors import FailedPrecondition, JoinTokenInvalid
 log = get_logger(__name__)
 
 FOLLOWER_SECONDS = 120.0
-"""Followers update the board too, but rarely: the leader may be a promoted worker, which may not write there."""
+"""How often followers update the shared store. They must, because the leader may be a promoted worker, which has no
+write access to it.
+"""
 
 SECRETS_SECONDS = 60.0
 """How often secrets are compared while the tokens are unchanged: clouds charge for each read."""
@@ -83,7 +85,7 @@ class Machine:
         return step
 
     async def maintain_board(self) -> None:
-        """On a manager: bring the board and the secrets up to date, and remove a dead manager for its replacement."""
+        """On a manager, update the shared store and secrets, and remove a dead manager so that a new one can join."""
         if self.role != "manager" or (await self._node.status()).role != "manager":
             return
         if self._clock.monotonic() - self._maintained_at < FOLLOWER_SECONDS and not await self._node.is_leader():
@@ -130,10 +132,10 @@ class Machine:
         elif (join_info := await self._read(JOIN_INFO, JoinInfo)) is not None:
             token = await self._cloud.read_secret(self.role)
         elif self.role == "manager":
-            term = await self._open_term()
+            term = await self._current_term()
         return Observation(self._identity.id, self.role, state, status, join_info, _digest_of(token), term), token
 
-    async def _open_term(self) -> Term:
+    async def _current_term(self) -> Term:
         number = 1
         while (outcome := await self._read(outcome_key(number), Outcome)) is not None and not outcome.is_founded:
             number += 1
@@ -153,7 +155,7 @@ class Machine:
         try:
             return board.decode(key, text, kind)
         except FailedPrecondition as error:
-            log.warning("ignoring an entry on the cluster's board", reason=error.message)
+            log.warning("ignoring a damaged record in the cluster's cloud storage", reason=error.message)
             return None
 
     def _update_state(self, **changes: object) -> None:

@@ -9,10 +9,10 @@ from pyswarm.deploy.boot.board import JoinInfo, Newcomer
 ROTATION_SECONDS: Final = 24 * 3600.0
 
 DEAD_SECONDS: Final = 120.0
-"""Longer than a reboot. A manager that returns after it was removed joins again."""
+"""How long a manager must be down to count as dead: longer than a reboot. If it returns later, it joins again."""
 
 NEWCOMER_SECONDS: Final = 120.0
-"""How long a newcomer counts as waiting. It renews its record every few seconds."""
+"""How long a new manager's request to remove a dead one stays valid. It is renewed every few seconds."""
 
 
 @dataclass(frozen=True)
@@ -30,7 +30,7 @@ class Upkeep:
     join_info: JoinInfo
     must_rotate: bool
     remove: str
-    """A node's id, or empty."""
+    """The id of the dead manager to remove, or ""."""
 
 
 def decide(

@@ -44,7 +44,7 @@ def set_lab_cpu_weight(name: str = "pyswarm-lab") -> None:
 
 
 def thaw_cgroup_tree(name: str) -> None:
-    """On cgroup v1, a frozen process does not die of SIGKILL until it is thawed."""
+    """Thaw a cgroup and its descendants: on cgroup v1, SIGKILL does not kill a frozen process."""
     for directory, _, _ in os.walk(CGROUP_ROOT / "freezer" / name):
         try:
             Path(directory, "freezer.state").write_text("THAWED")

@@ -40,18 +40,18 @@ class ForkServer:
         """Run `pyswarm ARGUMENTS` in the namespaces of process `host`. Raises subprocess.TimeoutExpired."""
         request = {"arguments": arguments, "host": host, "environment": dict(environment)}
         streams = [os.memfd_create(name) for name in ("stdin", "stdout", "stderr")]
-        report, report_writer = os.pipe()
+        status_pipe, status_writer = os.pipe()
         try:
             os.pwrite(streams[0], input.encode(), 0)
             try:
-                socket.send_fds(self._connect(), [json.dumps(request).encode()], [*streams, report_writer])
+                socket.send_fds(self._connect(), [json.dumps(request).encode()], [*streams, status_writer])
             finally:
-                os.close(report_writer)
-            status = _wait_for_status(report, ["pyswarm", *arguments], timeout_seconds)
+                os.close(status_writer)
+            status = _wait_for_status(status_pipe, ["pyswarm", *arguments], timeout_seconds)
             output, errors = (_content(stream) for stream in streams[1:])
             return subprocess.CompletedProcess(["pyswarm", *arguments], status, output, errors)
         finally:
-            for descriptor in (*streams, report):
+            for descriptor in (*streams, status_pipe):
                 os.close(descriptor)
 
     def close(self) -> None:
@@ -77,27 +77,27 @@ class ForkServer:
             return self._socket
 
 
-def _wait_for_status(report: int, command: list[str], timeout_seconds: float) -> int:
+def _wait_for_status(status_pipe: int, command: list[str], timeout_seconds: float) -> int:
     """Wait for a command's exit status. Its process first reports its pid."""
-    pid = _read_number(report)
+    pid = _read_number(status_pipe)
     if pid is None:
         return 1  # it failed to enter its host, and has printed why
-    if not select.select([report], [], [], timeout_seconds)[0]:
+    if not select.select([status_pipe], [], [], timeout_seconds)[0]:
         os.kill(pid, signal.SIGKILL)
         raise subprocess.TimeoutExpired(command, timeout_seconds)
-    status = _read_number(report)
+    status = _read_number(status_pipe)
     assert status is not None, "the process that waits for the command exited before it"
     return status
 
 
-def _read_number(report: int) -> int | None:
+def _read_number(status_pipe: int) -> int | None:
     """Return the next number that was written, or None after the last one."""
-    data = os.read(report, _NUMBER_BYTES)
+    data = os.read(status_pipe, _NUMBER_BYTES)
     return int.from_bytes(data, "little", signed=True) if data else None
 
 
-def _write_number(report: int, number: int) -> None:
-    os.write(report, number.to_bytes(_NUMBER_BYTES, "little", signed=True))
+def _write_number(status_pipe: int, number: int) -> None:
+    os.write(status_pipe, number.to_bytes(_NUMBER_BYTES, "little", signed=True))
 
 
 def _content(stream: int) -> str:
@@ -126,11 +126,11 @@ def _next_command(connection: socket.socket) -> list[str] | None:
 
 
 def _enter(host: int, descriptors: list[int]) -> None:
-    """Adopt the streams and return in a child on the host. The parent waits and reports the child's exit status."""
+    """Take over the streams, enter the host and fork. Only the child returns; the parent reports its exit status."""
     from pyswarm.agent_runtime.kernel import numbers as n
     from pyswarm.agent_runtime.kernel.syscalls import syscall
 
-    *streams, report = descriptors
+    *streams, status_pipe = descriptors
     for number, descriptor in enumerate(streams):
         os.dup2(descriptor, number)
         os.close(descriptor)
@@ -139,14 +139,14 @@ def _enter(host: int, descriptors: list[int]) -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     child = os.fork()
     if child != 0:
-        _wait_for(child, report)
-    os.close(report)
+        _wait_for(child, status_pipe)
+    os.close(status_pipe)
 
 
-def _wait_for(child: int, report: int) -> NoReturn:
-    _write_number(report, child)
+def _wait_for(child: int, status_pipe: int) -> NoReturn:
+    _write_number(status_pipe, child)
     _, status = os.waitpid(child, 0)
-    _write_number(report, os.waitstatus_to_exitcode(status))
+    _write_number(status_pipe, os.waitstatus_to_exitcode(status))
     os._exit(0)
 
 

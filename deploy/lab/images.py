@@ -222,7 +222,7 @@ def main() -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     web = commands.add_parser("build-web", help="the web site of the examples")
     web.add_argument("--version", required=True)
-    proxy = commands.add_parser("build-proxy", help="the proxy of routes")
+    proxy = commands.add_parser("build-proxy", help="the HAProxy image that serves routes")
     for build, tag in ((web, "web:latest"), (proxy, "haproxy:latest")):
         build.add_argument("--out", type=Path)
         build.add_argument("--tag", default=tag)

@@ -2,7 +2,7 @@
 
 Run as `python init.py NAME ROOT HOSTS_FILE` inside fresh pid, mount, network, uts and ipc namespaces. It sets the
 hostname, mounts a private /etc/hosts and a volatile /run/pyswarm, keeps `pyswarmd` running and reaps orphans. It
-imports only the standard library, so that it is independent of the code that it hosts.
+imports only the standard library, so that it does not depend on the rest of pyswarm.
 """
 
 import os

@@ -4,7 +4,7 @@ A provider creates, lists and deletes machines, and gives a shell on each. It do
 drain or upgrade: `steps/` does that for all providers. Every call has a timeout, and may be interrupted and repeated.
 Failures are raised as `DeployError`, with a cause and a remedy.
 
-   up        check, price, [plan | apply], then machines and shell until all nodes are ready; boot_log of a straggler
+   up        check, price, [plan | apply], then machines and shell until all nodes are ready; boot_log if one is late
    scale     out: as `up`; in: the nodes are drained and leave, then remove
    upgrade   check, apply with the new artefact (for future machines), then install the package through each shell
    down      destroy, leftovers
@@ -215,7 +215,7 @@ class ProviderSpec:
     """The example arguments for `pyswarm deploy up PROVIDER` in the help."""
     options: tuple[Option, ...]
     open: Callable[[ProviderContext], Provider]
-    """Imports the provider's libraries, without any network call. `providers.py` explains a ModuleNotFoundError."""
+    """Imports the provider's libraries and creates it, without network calls. `providers.py` reports missing ones."""
     is_self_bootstrapping: bool = True
     """Whether machines install the package and join by themselves. If not, that is done through their shells."""
     needs_package: bool = True

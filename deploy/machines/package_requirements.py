@@ -161,7 +161,7 @@ def _reading(artefact: Artefact) -> Iterator[None]:
 
 @lru_cache(maxsize=2)
 def _tarball_requirements(file: Path, _sha256: str) -> Requirements:
-    """A tarball has no metadata, so use the newest glibc symbol version that its shared libraries need."""
+    """Infer a tarball's requirements, since it has no metadata: its libraries' symbols give the glibc version."""
     python, versions = "", set[str]()
     with file.open("rb") as content:
         archive = _open_tar(content)

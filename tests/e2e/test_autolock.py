@@ -106,7 +106,7 @@ def test_a_locked_managers_disk_grants_no_manager_access_and_its_node_keeps_work
 
     status, output = cluster.list_nodes_with(cluster.certificates(robbed), on="w1", to=other)
     assert status != 0
-    assert "not for a worker" in output
+    assert "cannot be called by a worker" in output
 
     def shown() -> dict[str, str]:
         return next(node for node in cluster.nodes(on=other) if node["Hostname"] == robbed)

@@ -2,7 +2,7 @@
 
 metadata.py    instance metadata, termination notices and credentials (IMDSv2)
 calls.py       signed calls, and the meaning of their errors
-cloud.py       the board and the tokens in Parameter Store, the lifecycle hook, the stack's signal
+cloud.py       shared state and tokens in Parameter Store, the lifecycle hook, CloudFormation signals
 """
 
 from pyswarm.deploy.aws.node.cloud import connect

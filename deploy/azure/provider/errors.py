@@ -14,33 +14,33 @@ LOG_IN = "Run `az login`, or set AZURE_TENANT_ID, AZURE_CLIENT_ID and AZURE_CLIE
 RETRY_REMEDY = "Run the same command again: it resumes."
 MORE_QUOTA = "Request an increase under Quotas in the Azure portal, or use fewer machines or another size."
 
-_PERMISSIONS = (
+_PERMISSIONS_REMEDY = (
     "The login needs the role Owner on the subscription, or Contributor with Role Based Access Control Administrator. "
     "A new role takes up to 10 minutes to propagate."
 )
-_OTHER_SIZE = "Choose another --manager-size or --worker-size, or try later. `pyswarm deploy up azure` resumes."
-_ZONE_UNAVAILABLE = (
+_SIZE_REMEDY = "Choose another --manager-size or --worker-size, or try later. `pyswarm deploy up azure` resumes."
+_ZONE_REMEDY = (
     "A zone is full or down. Managers are kept evenly spread, so a manager of that zone is not replaced in another. "
-    f"{_OTHER_SIZE}"
+    f"{_SIZE_REMEDY}"
 )
-_SEE_LOGS = "`pyswarm deploy logs` shows the machine's log. Run the same command again to replace the machine."
+_LOGS_REMEDY = "`pyswarm deploy logs` shows the machine's log. Run the same command again to replace the machine."
 _REMEDIES = (
     ("RequestDisallowedByPolicy", "A policy forbids it. Ask the subscription's owner for an exemption."),
     ("RequestDisallowedByAzure", "The subscription may not use this region. Choose another --region."),
     ("InvalidAuthenticationToken", f"{LOG_IN} Select the subscription's tenant with `az login --tenant`."),
     ("ExpiredAuthenticationToken", LOG_IN),
     ("SubscriptionNotFound", "`az account list --output table` shows the subscriptions of your login."),
-    ("VMExtension", _SEE_LOGS),
-    ("OSProvisioning", _SEE_LOGS),
-    ("AuthorizationFailed", _PERMISSIONS),
-    ("Authorization failed", _PERMISSIONS),
-    ("AuthorizationPermissionMismatch", _PERMISSIONS),
+    ("VMExtension", _LOGS_REMEDY),
+    ("OSProvisioning", _LOGS_REMEDY),
+    ("AuthorizationFailed", _PERMISSIONS_REMEDY),
+    ("Authorization failed", _PERMISSIONS_REMEDY),
+    ("AuthorizationPermissionMismatch", _PERMISSIONS_REMEDY),
     ("quota", MORE_QUOTA),
     ("CountLimitReached", MORE_QUOTA),
-    ("SkuNotAvailable", _OTHER_SIZE),
-    ("ZonalAllocation", _ZONE_UNAVAILABLE),
-    ("AllocationFailed", _OTHER_SIZE),
-    ("Overconstrained", _OTHER_SIZE),
+    ("SkuNotAvailable", _SIZE_REMEDY),
+    ("ZonalAllocation", _ZONE_REMEDY),
+    ("AllocationFailed", _SIZE_REMEDY),
+    ("Overconstrained", _SIZE_REMEDY),
     ("ImageNotFound", "Check --image with `az vm image list --all --publisher Debian`."),
     ("MissingSubscriptionRegistration", "Run `az provider register --namespace` for the namespace in the error."),
     ("ScopeLocked", "Remove the lock: `az lock list` shows it."),

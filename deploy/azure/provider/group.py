@@ -1,4 +1,4 @@
-"""A deployment's resource group: create it, and delete it together with what Azure would retain.
+"""A deployment's resource group: create it, and delete it together with its soft-deleted key vaults.
 
 Ownership is determined by a tag. Another group with the same name is never changed.
 """
@@ -108,8 +108,8 @@ class ResourceGroup:
         return bool(at(resource, "tags", TAG) == self.cluster)
 
     def _check_no_foreign_resources(self) -> None:
-        # Resources that Azure creates for a machine are named after the scale set, and those for scanning a storage
-        # account after the account.
+        # Azure creates some untagged resources itself. Those of a machine are named after its scale set, and those that
+        # scan a storage account are named after that account.
         resources = self.resources()
         prefixes = (f"{self.cluster}-managers", f"{self.cluster}-workers")
         prefixes += tuple(

@@ -24,7 +24,7 @@ def address(group: ResourceGroup) -> str:
 
 
 def add_machines(group: ResourceGroup) -> None:
-    """Add the machines that are older than the load balancer to its pool."""
+    """Add the machines that were created before the load balancer to its backend pool."""
     _set_membership(group, is_member=True)
 
 

@@ -18,8 +18,8 @@ def is_uploaded(group: ResourceGroup, artefact: Artefact) -> bool:
 
 
 def upload(group: ResourceGroup, artefact: Artefact, *, blobs: str) -> None:
-    """`blobs` is the account's endpoint."""
-    group.report(f"uploading {artefact.name}; Azure may take some minutes to allow it")
+    """Upload the package unless it is already there. `blobs` is the storage account's blob endpoint."""
+    group.report(f"uploading {artefact.name}; the permission may take a few minutes to propagate")
     remedy = f"New role assignments may still be propagating, or a policy blocks the storage account. {RETRY_REMEDY}"
     for _ in group.rest.poll("get permission to upload", minutes=15, remedy=remedy):
         status = _blob_request(group, "HEAD", blobs, artefact).status

@@ -126,7 +126,7 @@ class AzureProvider:
         generation = group.ensure(config.region)
         deployment.wait_for_previous(group)
         scale_sets.delete_failed(group)
-        # With a lower capacity, Azure would choose which machines to delete. That is left to `remove`.
+        # Never lower the capacity here: Azure would choose which machines to delete. `remove` deletes specific ones.
         existing = scale_sets.scale_sets(group)
         counts = {f"{role}s": max(count_of(desired, role), _capacity(existing.get(role))) for role in Role}
         parameters = {**parameters_of(config, desired, public_key=public_key), **counts, "generation": generation}

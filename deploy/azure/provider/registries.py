@@ -55,7 +55,10 @@ def changes(group: ResourceGroup, hosts: Sequence[str]) -> Changes:
 def check_permission(group: ResourceGroup, grants: Sequence[Grant]) -> None:
     for host, scope in sorted({(item.host, item.scope) for item in grants}):
         permissions = group.rest.list_all(f"read your permissions on {host}", f"{scope}/{_AUTHORIZATION}/permissions")
-        if not any(_covers(item, "actions") and not _covers(item, "notActions") for item in permissions):
+        if not any(
+            _matches_role_assignment(item, "actions") and not _matches_role_assignment(item, "notActions")
+            for item in permissions
+        ):
             raise DeployError(
                 f"your login may not assign roles on the registry {host}",
                 remedy="It needs the role Owner or Role Based Access Control Administrator there.",
@@ -68,7 +71,7 @@ def apply(group: ResourceGroup, plan: Changes) -> None:
         properties = {
             "roleDefinitionId": f"{group.subscription}/{_AUTHORIZATION}/roleDefinitions/{grant.role_definition}",
             "principalId": grant.principal_id,
-            # With the type, Azure does not look up an identity that may not have replicated yet.
+            # Setting the type keeps Azure from looking up the identity, which may not have replicated yet.
             "principalType": "ServicePrincipal",
             "description": _description(group),
         }
@@ -141,7 +144,7 @@ def _key_of(assignment: Any) -> tuple[str, str, str]:
     return str(scope).lower(), str(role).rpartition("/")[2], str(principal)
 
 
-def _covers(permission: Any, kind: str) -> bool:
+def _matches_role_assignment(permission: Any, kind: str) -> bool:
     return any(fnmatchcase(_ASSIGN_ROLES, pattern.lower()) for pattern in at(permission, kind) or [])
 
 

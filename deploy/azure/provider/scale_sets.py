@@ -30,7 +30,7 @@ def machines(group: ResourceGroup) -> list[Machine]:
 
 def network_interfaces(group: ResourceGroup) -> dict[str, Any]:
     """Return the interface of each machine that is not being deleted, by the machine's name."""
-    vms = [vm for _, vm in _virtual_machines(group) if _provisioning(vm) != "Deleting"]
+    vms = [vm for _, vm in _virtual_machines(group) if _provisioning_state(vm) != "Deleting"]
     network = _network_resources(group, "networkInterfaces")
     return {vm["name"]: interface for vm in vms if (interface := _interface_of(vm, network))}
 
@@ -86,7 +86,7 @@ def delete(group: ResourceGroup, role: Role, names: Sequence[str]) -> None:
 
 def delete_failed(group: ResourceGroup) -> None:
     """Delete the machines that never became nodes, so that the next deployment replaces them."""
-    failed = [(role, vm) for role, vm in _virtual_machines(group) if _provisioning(vm) == "Failed"]
+    failed = [(role, vm) for role, vm in _virtual_machines(group) if _provisioning_state(vm) == "Failed"]
     never_joined = [(role, vm["name"]) for role, vm in failed if _has_never_joined(group, vm)]
     for role in sorted({role for role, _ in never_joined}):
         delete(group, role, [name for vm_role, name in never_joined if vm_role is role])
@@ -96,7 +96,7 @@ def _has_never_joined(group: ResourceGroup, machine: Any) -> bool:
     """Recheck a failed machine: it keeps trying to join after the deployment fails, and may be a manager now."""
     path = f"{machine['id']}/extensions/{_EXTENSION}"
     extension = group.rest.find(f"read the extension of {machine['name']}", path)
-    if _provisioning(extension) == "Succeeded":
+    if _provisioning_state(extension) == "Succeeded":
         return False
     if _has_not_booted(machine):
         return True
@@ -147,7 +147,7 @@ def _virtual_machines(group: ResourceGroup) -> list[tuple[Role, Any]]:
     ]
 
 
-def _provisioning(resource: Any) -> Any:
+def _provisioning_state(resource: Any) -> Any:
     return at(resource, "properties", "provisioningState")
 
 

@@ -19,7 +19,7 @@ from pyswarm.deploy.machines.steps.deployment import Deployment, Interaction
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
-_WARNINGS_SHOWN = 10
+_WARNINGS_MAX = 10
 _COLUMNS = (
     column("MACHINE", "Machine"),
     column("ROLE", "Role"),
@@ -111,10 +111,10 @@ def echo_cluster_state(
         f"node {n.hostname} ({n.id}, {n.state}) is not on any machine of this deployment"
         for n in cluster_state.unmatched_nodes
     ]
-    for warning in warnings[:_WARNINGS_SHOWN]:
+    for warning in warnings[:_WARNINGS_MAX]:
         echo_progress(f"Warning: {warning}")
-    if len(warnings) > _WARNINGS_SHOWN:
-        echo_progress(f"Warning: and {len(warnings) - _WARNINGS_SHOWN} more")
+    if len(warnings) > _WARNINGS_MAX:
+        echo_progress(f"Warning: and {len(warnings) - _WARNINGS_MAX} more")
 
 
 def _row(member: Member, *, is_known: bool) -> Row:

@@ -19,7 +19,7 @@ from pyswarm.deploy.machines.steps.cluster_state import ClusterState
 from pyswarm.deploy.machines.steps.converge import converge
 from pyswarm.deploy.machines.steps.deployment import Deployment
 
-_NAME, _MANAGERS, _WORKERS = "pyswarm", 3, 2
+_DEFAULT_NAME, _DEFAULT_MANAGERS, _DEFAULT_WORKERS = "pyswarm", 3, 2
 _RESUME_HELP = "Run it again to resume after a failure; omitted options keep their previous values."
 
 
@@ -51,13 +51,17 @@ def _command(provider: str, spec: ProviderSpec) -> click.Command:
         _up(provider, spec, flags)
 
     options: list[shared.Decorator] = [
-        click.option("--name", default=_NAME, metavar="NAME", help=f"Deployment name ({_NAME}).")
+        click.option("--name", default=_DEFAULT_NAME, metavar="NAME", help=f"Deployment name ({_DEFAULT_NAME}).")
     ]
     if not spec.has_named_machines:
         options.append(
-            click.option("--managers", type=int, metavar="N", help=f"Number of managers: 1, 3, 5 or 7 ({_MANAGERS}).")
+            click.option(
+                "--managers", type=int, metavar="N", help=f"Number of managers: 1, 3, 5 or 7 ({_DEFAULT_MANAGERS})."
+            )
         )
-        options.append(click.option("--workers", type=int, metavar="N", help=f"Number of workers ({_WORKERS})."))
+        options.append(
+            click.option("--workers", type=int, metavar="N", help=f"Number of workers ({_DEFAULT_WORKERS}).")
+        )
     if spec.needs_package:
         options += [shared.package_option, shared.sha256_option]
     options += [*map(_flag, spec.options), shared.dry_run_option, shared.yes_option, shared.timeout_option]
@@ -106,7 +110,9 @@ def _up(provider: str, spec: ProviderSpec, flags: Mapping[str, Any]) -> None:
     if spec.has_named_machines:
         managers, workers = (len(options.machines(role)) for role in Role)
     else:
-        managers, workers = (before.desired.managers, before.desired.workers) if before else (_MANAGERS, _WORKERS)
+        managers, workers = (
+            (before.desired.managers, before.desired.workers) if before else (_DEFAULT_MANAGERS, _DEFAULT_WORKERS)
+        )
         managers = managers if flags["managers"] is None else flags["managers"]
         workers = workers if flags["workers"] is None else flags["workers"]
     desired = DesiredCluster(name, managers, workers, _artefact(flags, before) if spec.needs_package else None)

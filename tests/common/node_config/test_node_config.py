@@ -90,7 +90,7 @@ def test_every_setting_is_read():
     assert (settings.docker_api_max_version, settings.docker_api_listen) == ("1.41", "[::]:2376")
     assert (settings.devices, settings.capabilities) == (("/dev/dri", "c 42:* rmw"), ("NET_ADMIN",))
     assert (settings.reserve_memory, settings.reserve_pids, settings.reserve_cpus) == (1 << 30, 1000, 0.5)
-    assert set(reading.given) == set(KEYS), "what is new belongs into this test"
+    assert set(reading.raw_values) == set(KEYS), "what is new belongs into this test"
 
 
 @pytest.mark.parametrize(
@@ -171,10 +171,10 @@ values = st.recursive(
 @given(st.dictionaries(st.sampled_from(sorted(KEYS)) | st.text(max_size=12), values, max_size=4))
 def test_no_value_ends_in_a_traceback(written: dict[str, object]):
     reading = validate_config_values(written)
-    assert validate_config_values(reading.given) == ParsedConfig(reading.settings, reading.given), (
+    assert validate_config_values(reading.raw_values) == ParsedConfig(reading.settings, reading.raw_values), (
         "what is taken has no mistake"
     )
-    assert len(reading.mistakes) + len(reading.given) >= len(written)
+    assert len(reading.mistakes) + len(reading.raw_values) >= len(written)
 
 
 def test_every_example_in_the_documentation_is_valid():

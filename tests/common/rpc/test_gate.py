@@ -104,7 +104,7 @@ async def test_call_cost_does_not_depend_on_the_number_of_methods(world: World, 
 
 async def test_a_workers_certificate_cannot_call_manager_methods(world: World, caplog: pytest.LogCaptureFixture):
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
-        with pytest.raises(PermissionDenied, match="GetInfo is not for a worker") as refused:
+        with pytest.raises(PermissionDenied, match="GetInfo cannot be called by a worker") as refused:
             await info(channel)
     assert refused.value.remedy == "Run the command on a manager."
     assert world.greeter.callers == []
@@ -221,7 +221,7 @@ async def test_a_manager_may_forward_a_callers_identity(world: World):
     async with connect(world.address, world.certificates("m2", Role.MANAGER)) as channel:
         assert await renew(channel, metadata=_forwarded(original)) == "m1:w7"
         assert world.last_caller == msgspec.structs.replace(original, via_node_id="m2")
-        with pytest.raises(PermissionDenied, match="not for a worker"):
+        with pytest.raises(PermissionDenied, match="cannot be called by a worker"):
             await info(channel, metadata=_forwarded(original))
         local = Caller(is_local=True, cluster_id="ours")
         await info(channel, metadata=_forwarded(local))
@@ -300,7 +300,7 @@ async def test_the_unix_socket_is_the_administrators(tmp_path: Path):
         async with open_unix_channel(path) as channel:
             await info(channel)
             assert greeter.callers[-1] == Caller(is_local=True, cluster_id="ours", peer=greeter.callers[-1].peer)
-            with pytest.raises(PermissionDenied, match="not for the local administrator"):
+            with pytest.raises(PermissionDenied, match="cannot be called by the local administrator"):
                 await renew(channel)
             with pytest.raises(PermissionDenied):
                 await renew(channel, metadata=_forwarded(Caller("m1", Role.MANAGER, "ours")))

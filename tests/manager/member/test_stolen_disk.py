@@ -81,7 +81,7 @@ def test_the_only_plaintext_key_is_a_workers(theft: StolenDisk):
     ids=["control", "unlock key", "members", "leave"],
 )
 async def test_manager_only_rpcs_are_denied(theft: StolenDisk, call: Call):
-    with pytest.raises(PermissionDenied, match="not for a worker"):
+    with pytest.raises(PermissionDenied, match="cannot be called by a worker"):
         await theft.try_on_the_other(call)
 
 
