@@ -20,10 +20,7 @@ _NO_RECORD: Final = local_pb2.StandaloneContainer()
 
 
 class ContainerView(NamedTuple):
-    """The runtime's record of a container, with the worker's record (`standalone`).
-
-    For a task's container, the worker's record has only networks and ports.
-    """
+    """A container's runtime and worker records. For a task, `standalone` has only networks and ports."""
 
     container: pb.Container
     standalone: local_pb2.StandaloneContainer = _NO_RECORD

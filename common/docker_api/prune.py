@@ -116,10 +116,7 @@ def select_networks(
 def build_cache_request(
     filters: Filters, *, everything: bool, keep_bytes: int, now: float
 ) -> build_pb2.PruneBuildCacheRequest:
-    """Return the request to prune the build cache.
-
-    The cache has no labels, so `label` and `label!`, which `system prune` passes on, are ignored as in dockerd.
-    """
+    """Build the request. The cache has no labels, so as in dockerd, label filters from `system prune` are ignored."""
     if "until" in filters and "unused-for" in filters:
         raise InvalidArgument('conflicting filters: "until" and "unused-for"', remedy="Give only until.")
     until = filters.until(now, key="unused-for" if "unused-for" in filters else "until")
