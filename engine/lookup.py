@@ -28,7 +28,7 @@ def is_up(container: pb.Container) -> bool:
 
 
 async def find_container(node: Node, name: str) -> pb.Container:
-    """Return the runtime's record. Daemons use its `id`; clients see the `shown_id` of that."""
+    """Return the runtime's record of a container. Daemons use its `id`, while clients see `shown_id(id)`."""
     if shown_id(name) == name:
         with suppress(NotFound):
             return await node.runtime.GetContainer(pb.ContainerId(id=name))

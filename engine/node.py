@@ -40,7 +40,7 @@ _LOCAL_SUBCHANNEL_POOL = ("grpc.use_local_subchannel_pool", 1)
 
 
 class Node:
-    """Acts as root. A user's requests get a `UserNode` instead."""
+    """This node's daemons, accessed as root. Requests with a user certificate get a `UserNode` instead."""
 
     has_local_access = True
     """Whether the client may use this node's runtime, worker and pyswarmd. Viewers and operators may not."""
@@ -54,7 +54,7 @@ class Node:
         """Keyed by this node's id, which differs in each cluster. Has at most one entry."""
 
     def channel(self, socket: Path) -> grpc.aio.Channel:
-        """For stubs that have no property here: `LogsStub(node.channel(node.paths.manager_socket))`."""
+        """Return the channel to a socket, for stubs that have no property in this class."""
         if socket not in self._channels:
             self._channels[socket] = open_unix_channel(socket, *_SMALL_READ_AHEAD, _LOCAL_SUBCHANNEL_POOL)
         return self._channels[socket]

@@ -15,16 +15,16 @@ from pyswarm.engine.node import Node
 log = get_logger(__name__)
 
 CONNECTIONS_MAX: Final = 4096
-"""Per socket. Further connections wait in its backlog."""
+"""The connection limit for each listening socket. Further connections wait in its backlog."""
 
-_PAUSE_SECONDS: Final = 0.1
+_ACCEPT_RETRY_SECONDS: Final = 0.1
 
 Admit = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[Wire | None]]
-"""Returns None for a client that is not authorized."""
+"""Authenticates a new connection. Returns None if the client is not authorized."""
 
 
 async def admit_all(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Wire:
-    """For the unix socket, where the file's permissions control access."""
+    """Accept every client. This is for the unix socket, whose file permissions control access."""
     return Wire(reader, writer)
 
 
@@ -79,14 +79,14 @@ class Server:
         if wire.user_certificate is None:
             await serve_connection(wire, self._router, self._node, dispatch_as_root)
         else:
-            # Imported lazily, so that a server without users never loads their messages.
+            # Imported lazily, so that the protobuf modules for users are only loaded when a user connects.
             from pyswarm.engine.users.session import serve_user
 
             await serve_user(wire, wire.user_certificate, self._router, self._node)
 
 
 async def _accept(listener: socket.socket) -> socket.socket:
-    """Like `loop.sock_accept`, which can lose a connection when cancelled; the next server could have served it."""
+    """Accept a connection. Unlike `loop.sock_accept`, this does not drop a connection if it is cancelled."""
     loop = asyncio.get_running_loop()
     while True:
         try:
@@ -100,4 +100,4 @@ async def _accept(listener: socket.socket) -> socket.socket:
                 loop.remove_reader(listener.fileno())
         except OSError as error:
             log.warning("failed to accept a connection", reason=error)
-            await asyncio.sleep(_PAUSE_SECONDS)
+            await asyncio.sleep(_ACCEPT_RETRY_SECONDS)

@@ -18,7 +18,7 @@ QUORUM_LOST_ELECTIONS = 1.875
 
 @dataclass(frozen=True)
 class ManagerConfig:
-    """`join_remote` is set until this manager has become a member of an existing group."""
+    """A manager's configuration. `join_remote` is set until this manager has joined an existing Raft group."""
 
     paths: NodePaths
     node_id: str
@@ -55,7 +55,7 @@ class ManagerConfig:
 
     @property
     def raft_settings(self) -> RaftSettings:
-        """The leader's step-down timeout always exceeds the followers' election timeout, however that is configured."""
+        """The Raft timing. The leader's step-down timeout is derived so that it exceeds the election timeout."""
         _, high = self.election_seconds
         return RaftSettings(
             heartbeat_seconds=self.heartbeat_seconds,

@@ -102,7 +102,7 @@ DUPLICATE_POLL_SECONDS = 1.0
 
 class ManagerDaemon:
     def __init__(self, config: ManagerConfig, unlock_keys: Sequence[bytes] = ()) -> None:
-        """`unlock_keys` are tried to unlock this manager's state. In a new cluster, it is the initial autolock key."""
+        """`unlock_keys` are tried on this manager's locked state. A new cluster uses them for its autolock key."""
         self._config = config
         self._unlock_keys = unlock_keys
         self._certificate_source: Source = config.paths.certificates
@@ -213,7 +213,7 @@ class ManagerDaemon:
     # -- membership
 
     async def _stop_if_duplicate(self) -> None:
-        """Raise once this node's agent is refused as a copy: two managers must never vote under one raft id."""
+        """Raise if this machine turns out to be a clone: two managers must never vote under the same raft id."""
         await run_periodically(lambda: check_not_duplicate(self._config.paths), interval_seconds=DUPLICATE_POLL_SECONDS)
 
     def _check_journal_exists(self) -> None:

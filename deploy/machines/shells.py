@@ -16,7 +16,7 @@ from typing import Protocol
 from pyswarm.proto.errors import FailedPrecondition, Unreachable
 
 COMMAND_SECONDS = 180.0
-"""Long enough for a throttled machine. A dead one is detected sooner, by ssh's keepalives."""
+"""The command timeout, long enough for a throttled machine. ssh's keepalives detect a dead machine sooner."""
 
 _SCRIPTS = Path(__file__).with_name("scripts")
 _SSH_FAILED = 255
@@ -114,7 +114,7 @@ def timeout_error(machine: str, timeout_seconds: float) -> Unreachable:
 
 
 def run_locally(command: Sequence[str], *, on: str, input: bytes | Path, timeout_seconds: float) -> CommandResult:
-    """Run the local program that transports a command to the machine `on`."""
+    """Run a local program, such as ssh, that executes a command remotely. `on` names the machine in errors."""
     with input.open("rb") if isinstance(input, Path) else nullcontext() as file:
         try:
             result = subprocess.run(

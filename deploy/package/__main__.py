@@ -3,8 +3,8 @@
    python -m pyswarm.deploy.package [--out DIR] [--windows] PYTHON...
 
 It builds one sdist, and from that a wheel, a tarball and a Debian package for each interpreter, and a pure wheel for
-macOS and Windows. `--windows` adds the archive for Windows workers. They are built in a temporary directory: `--out`
-gets all of them or none, and those of earlier builds are removed.
+macOS and Windows. `--windows` adds the archive for Windows workers. The packages are built in a temporary directory
+and moved to `--out` only if all of them succeed. Packages from earlier builds are removed.
 """
 
 import argparse

@@ -2,7 +2,7 @@
 
    0.2.0                                the commit has the tag v0.2.0
    0.2.0.dev20261225224851+gbd051593    CHANGELOG.md begins with a 0.2.0 that is not released yet
-   0.2.0+20270107091500.g3c1f09ab       it begins with the released 0.2.0, and the commit has no tag
+   0.2.0+20270107091500.g3c1f09ab       CHANGELOG.md begins with the released 0.2.0, and the commit has no tag
 
 Builds are ordered by commit time rather than by commits since a tag, which a shallow clone or an archive cannot count.
 This runs before anything is installed, so it imports only the standard library. `proto/generate.py` stores the result.
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 _FORMAT = "%H %ct %D"
-"""Also in `.git_archival.txt`, where `git archive` fills it in."""
+"""The `git log` format. `.git_archival.txt` contains the same placeholders, which `git archive` fills in."""
 _COMMIT = re.compile(r"([0-9a-f]{40,64}) (\d+) ?(.*)")
 _TAG = re.compile(r"tag: v(\d+\.\d+\.\d+)(?:,|$)")
 _HEADING = re.compile(r"^## (\d+\.\d+\.\d+)(.*)$", re.MULTILINE)
@@ -26,7 +26,7 @@ _GIT_SECONDS = 60
 
 class Commit(NamedTuple):
     id: str
-    made_at: int
+    timestamp: int
     release: str = ""
     """The version in its tag, if it has one."""
     is_changed: bool = False
@@ -50,7 +50,7 @@ def version_of(changelog: str, commit: Commit | None) -> str:
         raise ValueError(f"CHANGELOG.md names no release. Give it a heading such as `## 1.2.3 ({_NOT_RELEASED} yet)`.")
     timestamp, revision = "0", "unknown"
     if commit is not None:
-        timestamp = datetime.fromtimestamp(commit.made_at, UTC).strftime("%Y%m%d%H%M%S")
+        timestamp = datetime.fromtimestamp(commit.timestamp, UTC).strftime("%Y%m%d%H%M%S")
         revision = f"g{commit.id[:8]}" + (".changed" if commit.is_changed else "")
     suffix = f".dev{timestamp}+{revision}" if _NOT_RELEASED in heading[2] else f"+{timestamp}.{revision}"
     return heading[1] + suffix

@@ -62,7 +62,7 @@ def _check(venv: Path) -> None:
 
 
 def _pin_interpreter(venv: Path) -> None:
-    """`python3 -m venv` links to /usr/bin/python3, which an upgrade of the distribution points at another version."""
+    """Link the venv to the versioned interpreter: a distribution upgrade changes the target of /usr/bin/python3."""
     interpreter = Path(sys.executable).resolve()
     for file in list((venv / "bin").glob("python*")):
         if file.is_symlink() and file.readlink().is_absolute() and file.resolve() == interpreter:

@@ -6,12 +6,12 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-_MAX_SECONDS = 1800
+_TIMEOUT_SECONDS = 1800
 _MIN_PYTHON = (3, 11)
 
 
 class BuildFailed(Exception):
-    """The message gives the cause and the remedy."""
+    """A package build failed. The message states the cause and how to fix it."""
 
 
 def run(*command: str | Path, at: Path | None = None) -> str:
@@ -19,13 +19,13 @@ def run(*command: str | Path, at: Path | None = None) -> str:
     argv = list(map(str, command))
     try:
         result = subprocess.run(
-            argv, cwd=at, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=_MAX_SECONDS,
-            umask=0o022,
+            argv, cwd=at, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
+            timeout=_TIMEOUT_SECONDS, umask=0o022,
         )  # fmt: skip
     except FileNotFoundError as error:
         raise BuildFailed(f"{argv[0]} is not installed. Install it, and build again.") from error
     except subprocess.TimeoutExpired as error:
-        raise BuildFailed(f"{' '.join(argv[:8])} timed out after {_MAX_SECONDS} seconds") from error
+        raise BuildFailed(f"{' '.join(argv[:8])} timed out after {_TIMEOUT_SECONDS} seconds") from error
     if result.returncode:
         raise BuildFailed(f"{' '.join(argv[:8])} failed:\n{result.stdout[-2000:]}{result.stderr[-3000:]}")
     return result.stdout
@@ -39,7 +39,7 @@ class Interpreter:
 
     @classmethod
     def named(cls, name: str) -> "Interpreter":
-        """Raises BuildFailed."""
+        """Look up an interpreter by command name or path. Raises BuildFailed."""
         if (program := shutil.which(name)) is None:
             raise BuildFailed(f"interpreter {name} not found. Set PYTHONS to a command or a full path.")
         major, minor = map(int, run(program, "-c", "import sys; print('%d %d' % sys.version_info[:2])").split())

@@ -1,4 +1,4 @@
-"""Derive the pure wheel, which installs on macOS and Windows, from a Linux wheel: only the daemons use its C parts.
+"""Derive a pure-Python wheel for macOS and Windows from a Linux wheel. Only the daemons need the C extensions.
 
 The format is that of https://packaging.python.org/en/latest/specifications/binary-distribution-format/.
 """

@@ -1,4 +1,4 @@
-"""Assemble the shell scripts of `scripts/`, which run on the machine that installs."""
+"""Assemble the install and removal scripts in `scripts/`, which run on the target machine."""
 
 from pathlib import Path
 

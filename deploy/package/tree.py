@@ -1,9 +1,9 @@
 """Lay out `/opt/pyswarm` for the tarball and the Debian package: everything a node needs except Python itself.
 
-    bin/                the commands, and python3: a link to the distribution's, which pyvenv.cfg makes an environment
-    libexec/            the commands' Python scripts, which those in bin/ run once they have found the interpreter
-    lib/pythonX.Y/      pyswarm and its libraries in the versions of requirements.lock, compiled
-    share/              units, the first config.toml, the changelog, the files of `python_guard.py`
+    bin/                the command launchers, and a symlink to the system's Python (pyvenv.cfg makes this a venv)
+    libexec/            the commands' Python scripts, which the launchers run after checking for the interpreter
+    lib/pythonX.Y/      pyswarm and its libraries at the versions in requirements.lock, byte-compiled
+    share/              systemd units, the default config.toml, the changelog, the files from `python_guard.py`
 
 Python writes no files there at run time, so uninstalling leaves nothing behind.
 """
@@ -27,7 +27,7 @@ _BUILD_ONLY_SUFFIXES = (".c", ".h", ".cc", ".pyx", ".pxd", ".pxi", ".pyi")
 
 
 def lay_out(program: Path, *, wheel: Path, python: Interpreter, sources: Path) -> None:
-    """Build in `program` the tree that is installed as `HOME` on a node. Raises BuildFailed."""
+    """Create the tree in the directory `program`; on a node it is installed at `HOME`. Raises BuildFailed."""
     _install_libraries(program, wheel, python, sources)
     lay_out_commands(program, python=python, sources=sources)
     # Make the modes independent of the umask.
@@ -58,7 +58,8 @@ def _install_libraries(program: Path, wheel: Path, python: Interpreter, sources:
     # Libraries in `*.libs` were rewritten by patchelf, and strip can break those.
     rewritten = {directory.stem for directory in site.glob("*.libs")}
     run("strip", "--strip-unneeded", *(so for so in site.rglob("*.so") if _top_level_name(so, site) not in rewritten))
-    # Unchecked hashes: file times change in transit, and root would recompile into files that the package does not own.
+    # Use unchecked-hash .pyc files. Modification times change during installation, and Python would then recompile the
+    # modules into files that the package does not own.
     options = ("-q", "-j0", "--invalidation-mode", "unchecked-hash", "-s", program, "-p", HOME)
     run(python.program, "-m", "compileall", *options, site)
 

@@ -2,8 +2,8 @@
 
     python -m pyswarm.deploy.package.xterm [--optional]
 
-npm downloads the versions in the lock file from the registry that it is configured for, and verifies their hashes. No
-script of a package is run. Nothing is downloaded if the files are current.
+npm downloads the versions in the lock file from the registry that it is configured for, and verifies their hashes. The
+packages' install scripts are not run. Nothing is downloaded if the files are current.
 """
 
 import argparse

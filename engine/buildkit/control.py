@@ -33,7 +33,7 @@ from pyswarm.proto.version import VERSION
 
 log = get_logger(__name__)
 
-_ENDED_MAX: Final = 64
+_MAX_FINISHED_JOBS: Final = 64
 """How many finished jobs are retained, for a client that requests their status only after they have ended."""
 _FRONTEND_API_CAPS: Final = (
     "solve.base", "return", "returnmap", "proto.refarray", "reference.output", "importcaches", "frontend.inputs",
@@ -61,7 +61,7 @@ class Control:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._jobs: Rendezvous[Job] = Rendezvous("build")
-        self._ended: list[str] = []
+        self._finished_refs: list[str] = []
         self._temporary_images: list[str] = []
 
     async def aclose(self) -> None:
@@ -109,13 +109,14 @@ class Control:
                 await job.is_over.wait()
         finally:
             job.end()
-            self._ended.append(request.Ref)
-            if len(self._ended) > _ENDED_MAX:
-                del self._jobs.entries[self._ended.pop(0)]
+            self._finished_refs.append(request.Ref)
+            if len(self._finished_refs) > _MAX_FINISHED_JOBS:
+                del self._jobs.entries[self._finished_refs.pop(0)]
         if job.failure is not None:
             raise SolveFailed(buildkit.Status.FromString(job.failure))
         result = job.result
-        # Use the image id for both, as Docker does without the containerd store: `docker run` accepts it.
+        # Use the image id for both digests, as Docker does without the containerd store, so that `docker run` accepts
+        # either.
         exporter_response = {"containerimage.digest": result.image_id, "containerimage.config.digest": result.image_id}
         exporter_response["image.name"] = ",".join(result.names)
         return buildkit.SolveResponse(ExporterResponse={k: v for k, v in exporter_response.items() if v})

@@ -40,7 +40,10 @@ def go_mode(mode: int) -> int:
 
 
 class FileFilter(NamedTuple):
-    """A context's filter: `without` are the patterns of its ignore file, `only` the paths needed (empty: all)."""
+    """Selects files from a build context.
+
+    `without` holds the patterns of its ignore file. `only` holds the paths that the build needs; empty means all.
+    """
 
     without: Sequence[str] = ()
     only: Sequence[str] = ()
@@ -52,7 +55,9 @@ class FileFilter(NamedTuple):
 
     def headers(self) -> list[tuple[str, str]]:
         excludes = [_exclude_pattern(pattern) for pattern in self.without] if self.is_applied_by_client else []
-        paths = ["/".join(takewhile(_is_followed, clean_path(pattern).split("/")[1:])) for pattern in self.only]
+        paths = [
+            "/".join(takewhile(_is_portable_component, clean_path(pattern).split("/")[1:])) for pattern in self.only
+        ]
         return [
             *(("exclude-patterns", pattern) for pattern in excludes if pattern not in ("", "!")),
             *(("followpaths", pattern) for pattern in (paths if all(paths) and _fit_in_headers(paths) else ())),
@@ -82,7 +87,7 @@ def _exclude_pattern(pattern: str) -> str:
     return mark + (f"\\{path}" if path.startswith("!") else path)
 
 
-def _is_followed(name: str) -> bool:
+def _is_portable_component(name: str) -> bool:
     """Whether clients always interpret this pattern component as the builder does. If not, request its whole parent."""
     is_special = "**" in name or any(char in name for char in "\\[]!") or name != name.strip()
     return name.isascii() and name.isprintable() and not is_special

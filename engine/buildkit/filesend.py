@@ -52,7 +52,7 @@ async def send_archive(session: Session, exporter: int, chunks: AsyncIterable[by
 
 
 async def send_files(session: Session, exporter: int, archive: IO[bytes]) -> None:
-    """`archive` is an uncompressed tar from the builder."""
+    """Send the files in `archive`, an uncompressed tar from the builder, to the client one by one."""
     try:
         members = await asyncio.to_thread(_members, archive)
     except tarfile.ReadError as error:
@@ -75,7 +75,7 @@ async def send_files(session: Session, exporter: int, archive: IO[bytes]) -> Non
 
 
 def _members(archive: IO[bytes]) -> list[_Member]:
-    """Return the members in the order that clients require: by name, with a directory's contents before its sibling."""
+    """Return the members in the order that clients require: depth-first, sorted by name."""
     members: dict[bytes, _Member] = {}
     archive.seek(0)
     for info in TarReader(archive, requires_end_marker=True):

@@ -20,7 +20,9 @@ SMALL_BYTES_MAX: Final = 4 << 20
 
 _FILE_BYTES: Final = 64
 _BUFFERED_FILE_BYTES: Final = 512
-"""The overhead counted per file besides its names: in a listing that is forwarded, and in one held in memory."""
+"""The bytes counted for each file in addition to its path and link target. `_FILE_BYTES` applies to a listing that is
+forwarded, and `_BUFFERED_FILE_BYTES` to a listing that is held in memory.
+"""
 _BATCH_BYTES: Final = 256 * 1024
 _Packet = buildkit.Packet
 

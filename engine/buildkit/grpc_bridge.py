@@ -1,4 +1,4 @@
-"""Bridge a client's hijacked connection to gRPC, which cannot adopt an existing one.
+"""Bridge a client's hijacked connection to gRPC, which cannot take over an existing socket.
 
 The bytes are spliced through a temporary unix socket, whose path exists only until both ends are connected.
 """

@@ -1,4 +1,4 @@
-"""The state of one Solve request, shared by the client's calls: Control/Solve, Status and those of LLBBridge."""
+"""The state of one Solve request, shared by the Control/Solve, Control/Status and LLBBridge calls of a client."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -21,11 +21,13 @@ class Job:
         self.is_over = asyncio.Event()
         self._updates: asyncio.Queue[buildkit.StatusResponse] = asyncio.Queue(_QUEUE_SIZE)
         self._changed = asyncio.Event()
-        self._is_followed = False
+        self._has_reader = False
 
     async def publish(self, progress: buildkit.StatusResponse) -> None:
-        """Queue a progress update. Blocks on a slow follower; without a follower, only the first updates are kept."""
-        if self._is_followed or not self._updates.full():
+        """Queue a progress update, waiting if the Status reader is slow. Without a reader, drop it if the queue is
+        full.
+        """
+        if self._has_reader or not self._updates.full():
             await self._updates.put(progress)
             self._changed.set()
 
@@ -40,7 +42,7 @@ class Job:
 
     async def follow(self) -> AsyncGenerator[buildkit.StatusResponse, None]:
         """Yield progress until the job ends, merging the queued updates into batches."""
-        self._is_followed = True
+        self._has_reader = True
         try:
             while not (self.is_over.is_set() and self._updates.empty()):
                 await self._changed.wait()
@@ -53,6 +55,6 @@ class Job:
                 if size:
                     yield batch
         finally:
-            self._is_followed = False
+            self._has_reader = False
             while not self._updates.empty():
                 self._updates.get_nowait()

@@ -25,7 +25,7 @@ _FollowUps = asyncio.Queue[pb.SessionQuery]
 
 @dataclass(frozen=True)
 class BuildInputs:
-    """`directories` and their `ignored` patterns are keyed by context name."""
+    """The sources of a build's files. `directories` and `ignored` (ignore patterns) are keyed by context name."""
 
     session: Session
     directories: Mapping[str, RemoteDirectory]

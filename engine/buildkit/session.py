@@ -1,4 +1,4 @@
-"""A BuildKit client's session, on which this server makes the calls. File transfer: filesync.py and filesend.py."""
+"""A BuildKit session: the connection over which this server calls the client. For files, see filesync.py."""
 
 import asyncio
 import base64
@@ -51,7 +51,10 @@ def protocol_error(message: str) -> SwarmError:
 
 
 class Stream(Generic[M]):
-    """One task may read while another writes. Raises SwarmError; NotFound if the client does not provide the item."""
+    """A bidirectional gRPC stream to the client. One task may read while another writes.
+
+    Its methods raise SwarmError, or NotFound if the client does not provide the requested item.
+    """
 
     def __init__(self, call: Any, message_type: type[M], what: str) -> None:
         self._call = call
@@ -86,7 +89,7 @@ class Stream(Generic[M]):
 
 
 class Session:
-    """`key` is the same whenever a client builds the same directory."""
+    """A client's session. `key` is BuildKit's shared key, which is the same for every build of one directory."""
 
     def __init__(self, channel: grpc.aio.Channel, key: str) -> None:
         self._channel: Any = channel  # its type stubs insist on serializers
@@ -94,7 +97,7 @@ class Session:
 
     @contextmanager
     def stream(self, method: str, kind: type[M], what: str, metadata: Sequence[tuple[str, str]]) -> Iterator[Stream[M]]:
-        """`what` is the prefix of the stream's error messages."""
+        """Open a stream to the client. `what` is the prefix of the stream's error messages."""
         for _, value in metadata:
             if not (value.isascii() and value.isprintable()):
                 raise InvalidArgument(f"{what}: invalid name {value!r}", remedy="Use a printable ASCII name.")

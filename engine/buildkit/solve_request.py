@@ -49,7 +49,7 @@ class Source(NamedTuple):
 
 @dataclass(frozen=True)
 class SolveOptions:
-    """If the Dockerfile is in the directory `dockerfile`, `request` does not have its text yet."""
+    """A parsed Solve request. If `dockerfile` is set, the Dockerfile must still be fetched from that directory."""
 
     request: pb.BuildRequest
     dockerfile: Source | None
@@ -65,7 +65,7 @@ class SolveOptions:
 def parse_solve_request(
     solve_request: buildkit.SolveRequest, frontend_request: buildkit.GatewaySolveRequest, key: str
 ) -> SolveOptions:
-    """`key` distinguishes the client's directory from others. Raises InvalidArgument."""
+    """Parse a Solve request. The session's `key` identifies the client's directory. Raises InvalidArgument."""
     options = frontend_request.FrontendOpt
     _reject_unsupported(solve_request, frontend_request)
     exporters = list(solve_request.Exporters) or [
@@ -89,14 +89,14 @@ def parse_solve_request(
         extra_hosts=map(extra_host, _split_list(options, "add-hosts")),
         shm_bytes=max(0, _parse_int(options.get("shm-size") or "0", "shm-size")),
         ulimits=map(_ulimit, _split_list(options, "ulimit")),
-        may_have_any=True,
+        may_have_any=True,  # the session can be asked for any secret, SSH agent or login
         no_image=not any(kind in _IMAGE_EXPORTERS for kind in kinds),
         exports_files="local" in kinds or "tar" in kinds,
     )
     for epoch in filter(None, (exporter.Attrs.get("source-date-epoch") for exporter in exporters)):
         request.arguments["SOURCE_DATE_EPOCH"] = epoch
     if frontend_request.Frontend == "gateway.v0":
-        # The builder knows which frontends it can substitute for.
+        # The builder checks whether its own Dockerfile parser can replace the requested frontend.
         request.arguments["BUILDKIT_SYNTAX"] = options.get("source") or frontend_request.Frontend
 
     def source(name: str) -> Source:

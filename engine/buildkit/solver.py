@@ -32,7 +32,7 @@ class SolveFailed(Exception):
 
 
 class Solver:
-    """`publish` may block while the client is slow. `archive` provides the context if the session does not."""
+    """Runs one build. `publish` may block if the client is slow. `archive` provides a context outside the session."""
 
     def __init__(
         self,

@@ -48,7 +48,8 @@ def read_external_cas(
 ) -> tuple[ExternalCA, ...]:
     """Return the request's external CAs. Raises InvalidArgument.
 
-    A CA that has a `stored` URL and names no files keeps its TLS settings, because clients send back what they read.
+    If an entry has the URL of a `stored` CA and names no files, it keeps the stored TLS settings, because clients send
+    back the spec that they have read.
     """
     by_url = {ca.url: ca for ca in stored}
     entries = _entries(config)
@@ -63,7 +64,7 @@ def read_external_cas(
 
 
 def _ca_certificates(config: RecordingObject, read: ReadFile) -> list[tuple[str, bytes]]:
-    """Return each place where the request gives the CA's certificate: its name in errors, and the content."""
+    """Return (source name for error messages, content) for each CA certificate in the request."""
     texts = [("SigningCACert", config.text("SigningCACert"))]
     texts += [("CACert", entry.text("CACert")) for entry in _entries(config)]
     paths = [path for entry in _entries(config) if (path := _options(entry).get(_CA_OPTION))]

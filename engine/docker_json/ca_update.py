@@ -15,7 +15,7 @@ ReadServers = Callable[[RecordingObject, RootCA], tuple[ExternalCA, ...]]
 
 
 class CAUpdate(Struct, frozen=True):
-    """Without a certificate, the managers generate a CA."""
+    """A requested change of the root CA. If it has no certificate, the managers generate a new CA."""
 
     certificate_pem: str = ""
     key_pem: str = ""
@@ -27,7 +27,7 @@ def read_ca_update(
 ) -> CAUpdate | None:
     """Return None if the CA stays as it is. `spec` is `body` as parsed by `read_cluster`. Raises InvalidArgument.
 
-    Clients send back the `ExternalCAs` that they have read, also with a new key or `ForceRotate`.
+    Clients send back the `ExternalCAs` that they have read, even when they set a new key or `ForceRotate`.
     """
     config, root_ca = body.inner("CAConfig"), cluster.root_ca
     certificate_pem, key_pem = config.text("SigningCACert"), config.text("SigningCAKey")

@@ -20,7 +20,7 @@ def swarm_tls_info(root_ca: RootCA) -> Json:
 
 
 def node_tls_info(root_ca: RootCA, node: Node) -> Json:
-    """Return a node's `TLSInfo`. `docker swarm ca --rotate` counts the nodes in which it equals the swarm's."""
+    """Return a node's `TLSInfo`. `docker swarm ca --rotate` shows progress by comparing it with the swarm's."""
     rotation, trust = root_ca.rotation, node.trust or NodeTrust()
     if rotation is None:
         return swarm_tls_info(root_ca)

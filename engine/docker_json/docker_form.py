@@ -64,7 +64,7 @@ _HASH_BYTES: Final = 8
 
 
 def docker_template(task: TaskSpec) -> Json:
-    """A task's template has the proxy's network, which the managers leave out of a service's spec."""
+    """Return a task's template in Docker's JSON, without the proxy's network, which a service's spec omits too."""
     task = replace(task, networks=tuple(net for net in task.networks if net.network_id != PROXY_NETWORK_ID))
     return _with_required_fields(without(template_json(_without_hidden(task)), _PYSWARM_TEMPLATE_FIELDS))
 
@@ -76,7 +76,7 @@ def docker_spec(spec: ServiceSpec) -> Json:
 
 
 def is_hidden(item: Mount | SecretReference | ConfigReference) -> bool:
-    """Whether Docker has no form for a list item: a task volume, or a secret in a variable. Clients would reject it."""
+    """Whether Docker's clients would reject this item: a task volume, or a secret in an environment variable."""
     if isinstance(item, Mount):
         return item.type is MountType.TASK
     return isinstance(item, SecretReference) and bool(item.variable)

@@ -15,7 +15,7 @@ _BITS: Final = {stat.S_ISUID: 1 << 23, stat.S_ISGID: 1 << 22, stat.S_ISVTX: 1 <<
 
 
 def stat_json(path: str, file_stat: pb.FileStat) -> dict[str, Any]:
-    """`path` is as the client wrote it: the name of `/etc/.` is a dot."""
+    """Return the stat JSON. The name comes from `path` without normalization, so `/etc/.` has the name "."."""
     special = sum(go_bit for unix_bit, go_bit in _BITS.items() if file_stat.mode & unix_bit)
     return {
         "name": posixpath.basename(path.rstrip("/")) or "/",

@@ -21,7 +21,11 @@ _EMPTY_CONFIG: Final[Json] = {
 
 
 def summary_json(image: pb.Image, version: tuple[int, int], *, containers: int = -1, is_shared: bool = False) -> Json:
-    """`containers` counts those that use the image; `is_shared` includes `SharedSize`. -1 means "not counted"."""
+    """Return an entry of the image list.
+
+    `containers` is the number of containers that use the image. `SharedSize` is only filled in if `is_shared` is set.
+    For both, -1 means "not counted".
+    """
     tags, digests = names_of(image)
     is_old = version < (1, 43)
     if is_old and not tags and not digests:
@@ -66,7 +70,7 @@ def inspect_json(image: pb.Image, config: Mapping[str, Any], version: tuple[int,
 
 
 def history_json(image: pb.Image, config: Mapping[str, Any], sizes: Sequence[int]) -> list[Json]:
-    """Return the history, newest first. Only the newest entry has an id. `sizes` are the layers', lowest first."""
+    """Return the history, newest first. Only the newest entry has an id. `sizes` starts with the base layer."""
     layers = iter(sizes)
     rows: list[Json] = [
         {

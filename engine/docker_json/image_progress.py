@@ -58,7 +58,8 @@ class PullLines:
     def of(self, step: pb.PullProgress) -> list[Json]:
         lines: list[Json] = []
         if not step.layer and step.status.startswith("Pulling from"):
-            return lines  # sent with the next line: a missing image must be an HTTP status, before any output
+            # Deferred until the next line: a missing image must be reported as an HTTP status, before any output.
+            return lines
         if not self._header_sent:
             self._header_sent = True
             reference = self._reference

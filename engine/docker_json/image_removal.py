@@ -9,10 +9,10 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
-def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, force: bool) -> None:
-    """Raise FailedPrecondition with Docker's message if `name` may not be removed. `users` are its containers."""
+def check_removal(name: str, image: pb.Image, using_containers: Sequence[pb.Container], *, force: bool) -> None:
+    """Raise FailedPrecondition with Docker's message if the image `name` may not be removed."""
     short_id = image.id.removeprefix("sha256:")[:12]
-    containers = [ContainerView(user) for user in users]
+    containers = [ContainerView(user) for user in using_containers]
     if is_image_name(image, name):
         is_last = len(image.references) <= 1 and ("@" not in name or not names_of(image)[0])
         if containers and is_last and not force:
@@ -37,9 +37,10 @@ def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, 
 
 
 def removal_json(before: pb.Image, removed: pb.RemoveImageResponse) -> list[dict[str, str]]:
-    """Return the response. A deleted image has lost all names that it had `before`, including digests.
+    """Return the response to an image removal. `before` is the image as it was before the removal.
 
-    An image that is kept has lost its digests in the repositories where it no longer has a name.
+    If the image was deleted, all its tags and digests are reported as untagged. Otherwise, the removed tags are
+    reported, along with the digests of the repositories in which the image has no tag left.
     """
     remaining = {parse_reference(name).name for name in before.references if name not in removed.untagged}
     removed_digests = [name for name in before.details.digests if name.partition("@")[0] not in remaining]

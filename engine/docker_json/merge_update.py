@@ -25,7 +25,7 @@ from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, without_unused_
 S = TypeVar("S", bound=Struct)
 
 _CONTAINER: Final = "TaskTemplate.ContainerSpec"
-_KNOWN_SINCE: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
+_FIELDS_ADDED_IN: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
     (1, 40): (
         f"{_CONTAINER}.Sysctls",
         f"{_CONTAINER}.Mounts.BindOptions.NonRecursive",
@@ -45,10 +45,10 @@ _KNOWN_SINCE: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
     (1, 46): (f"{_CONTAINER}.OomScoreAdj", f"{_CONTAINER}.Mounts.TmpfsOptions.Options"),
     (1, 52): ("TaskTemplate.Resources.SwapBytes", "TaskTemplate.Resources.MemorySwappiness"),
 }
-"""Clients of an older API version drop these fields unintentionally."""
+"""The fields that each API version added. Older clients drop them unintentionally when they update a service."""
 
 _NEWEST_VERSION_OF: Final = {"Docker-Client/25": (1, 44), "Docker-Client/26": (1, 45)}
-"""Keyed by the User-Agent up to its first dot. Debian 13 has Docker 26."""
+"""The newest API version of known clients, keyed by the User-Agent up to its first dot. Debian 13 has Docker 26."""
 
 _ELEMENT_KEYS: Final[Mapping[str, Callable[[Any], str]]] = {
     "mounts": lambda mount: mount.target,
@@ -68,7 +68,7 @@ def merge_service_update(
 ) -> ServiceSpec:
     """Return `stored` with the changes of a client of this API version. Raises InvalidArgument like `read_service`."""
     client_version = _version_known_to_client(version, user_agent)
-    unknown_paths = tuple(path for since, paths in _KNOWN_SINCE.items() if client_version < since for path in paths)
+    unknown_paths = tuple(path for since, paths in _FIELDS_ADDED_IN.items() if client_version < since for path in paths)
     base = read_service(RecordingObject(without(docker_spec(stored), unknown_paths)))
     sent = read_service(request)
     template = sent.task_template
@@ -89,8 +89,9 @@ def merge_service_update(
 def without_manual_scaling(stored: ServiceSpec, merged: ServiceSpec, *, current: int) -> tuple[ServiceSpec, list[str]]:
     """Return an autoscaled service's merged spec with its stored replica count, and warnings for the client.
 
-    Every update carries a count: the `current` one, one that is outdated by now, or a stack file's initial one. Raises
-    FailedPrecondition only for `docker service scale`, which changes nothing else.
+    Clients send a replica count with every update: the current count, a stale count, or the initial count from a stack
+    file. It is therefore ignored, unless it is the only change, as with `docker service scale`. That raises
+    FailedPrecondition.
     """
     if stored.autoscale is None or (sent := merged.mode.replicated) is None:
         return merged, []
@@ -103,14 +104,14 @@ def without_manual_scaling(stored: ServiceSpec, merged: ServiceSpec, *, current:
 
 
 def _version_known_to_client(requested: tuple[int, int], user_agent: str) -> tuple[int, int]:
-    """A newer client requests 1.44, the newest version that we offer, and still sends the fields of later ones."""
+    """Return the client's own API version. Newer clients negotiate down to 1.44, but still send later fields."""
     if requested < (1, 44):
         return requested
     return _NEWEST_VERSION_OF.get(user_agent.partition(".")[0], max(requested, (1, 46)))
 
 
 def _made_consistent(merged: ContainerSpec, stored: ContainerSpec) -> ContainerSpec:
-    """Adapt the result to the pyswarm-only fields that depend on what the client changed."""
+    """Keep the pyswarm-only fields consistent with the fields that the client changed."""
     env = merged.env
     if merged.expand_variables and env != stored.env:
         # A variable can only refer to earlier ones, and Docker's CLI sorts them.

@@ -31,7 +31,7 @@ def service_response(
     insert_defaults: bool = False,
     is_whole: bool = True,
 ) -> Json:
-    """`replicas` is the current count, which differs from the spec's if the service is autoscaled."""
+    """Return a service's JSON. `replicas` is the current count, which autoscaling may have changed."""
     result = service_json(service, networks)
     result["Spec"] = spec_for_client(service.spec, service.as_sent, insert_defaults=insert_defaults)
     if replicas is not None and service.spec.mode.replicated is not None:
@@ -48,7 +48,8 @@ def service_response(
     status = service.update_status
     has_no_cause = not status.message or update_reason(status).code == ReasonCode.UPDATE_PHASE
     if status.state is UpdateState.ROLLBACK_STARTED and has_no_cause:
-        # Docker's CLI prints its `rollback` line only if its first poll finds a message. Automatic rollbacks set it.
+        # Docker's CLI prints its `rollback` line only if its first poll finds a message. Automatic rollbacks already
+        # have one.
         result["UpdateStatus"]["Message"] = "manually requested rollback"
     _escape_messages(result.get("UpdateStatus", {}))
     if _has_stale_update_status(service):
@@ -109,7 +110,7 @@ class TaskResponses:
         if task.job_iteration or (service is not None and service.spec.mode.is_job):
             result["JobIteration"] = {"Index": task.job_iteration}
         if service is not None and service.spec.mode.replicated_job is not None and task.slot:
-            # Docker counts a job's slots from 0, and its command waits for each of those.
+            # Docker numbers a job's slots from 0, and its CLI waits for a task in each slot.
             result["Slot"] = task.slot - 1
         # `docker service ps` reads the image of every task.
         return {"Labels": {}, "Spec": {"ContainerSpec": {}}, **result}

@@ -11,7 +11,7 @@ _UNTRACKED_BLKIO = ("io_queue", "io_service_time", "io_wait_time", "io_merged", 
 
 
 def stats_json(current: pb.ContainerStats, previous: pb.ContainerStats, *, shown_id: str, name: str) -> Json:
-    """An empty sample represents a stopped container, or the missing predecessor of the first sample."""
+    """Return the stats JSON. `current` is empty for a stopped container, and `previous` for the first sample."""
     details = current.details
     networks = {nic.name: _interface(nic) for nic in details.interfaces}
     return {

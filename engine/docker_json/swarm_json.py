@@ -25,13 +25,17 @@ _RAFT: Final = {
     "ElectionTick": 10,
     "HeartbeatTick": 1,
 }
-"""Docker's defaults, which are only displayed. pyswarm's managers use sizes and config.toml instead."""
+"""Docker's default Raft settings, for display only. pyswarm takes snapshots by size, and its timing is in config.toml.
+"""
 
 FORCE_ROTATE: Final = "CAConfig.ForceRotate"
 EXTERNAL_CA_PATHS: Final = ("CAConfig.ExternalCAs", "CAConfig.ExternalCA")
 _LOG_DRIVER: Final = "TaskDefaults.LogDriver"
 _ON_NODE_LOG_DRIVERS: Final = ("", "json-file", "local")
-"""Tasks log to bounded files on their node anyway. Other drivers keep logs off its disk, or preserve them."""
+"""The default log drivers that can safely be ignored, because tasks log to size-limited files on their node anyway.
+
+Users choose other drivers to keep logs off the node's disk or to preserve them, so those are rejected.
+"""
 _LOG_DRIVER_REMEDY: Final = "Set the log driver on each service, or `log-driver` in each node's config.toml."
 _CA_REMEDY: Final = "Change the CA with `docker swarm ca --rotate`."
 _RAFT_REMEDY: Final = "Managers take snapshots by size, and their timing is set in config.toml."
@@ -81,16 +85,17 @@ def _remedy_for(path: str) -> str:
 
 
 def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> ClusterSpec:
-    """Return the spec of a new cluster, or the updated `stored` one. Raises InvalidArgument.
+    """Return the spec of a new cluster, or the updated `stored` spec. Raises InvalidArgument.
 
-    A number that is omitted or 0 is unchanged. Tuning is stored without effect until a request omits it. A log driver
-    that protects logs is refused, unless an earlier release has stored it: clients send back what they have read. The
-    CA is read by ca_config.py and ca_update.py; only the `ForceRotate` counter is kept in the spec.
+    A number that is omitted or 0 keeps its value. Raft settings have no effect, but are stored until a request omits
+    them. A default log driver outside `_ON_NODE_LOG_DRIVERS` is rejected, unless an earlier release has already stored
+    it, since clients send back the spec that they have read. ca_config.py and ca_update.py parse the CA settings; only
+    the `ForceRotate` counter is kept in the spec.
     """
     old, ca_config = stored or ClusterSpec(), body.inner("CAConfig")
     if body.text("Name") not in ("", _NAME):
         raise InvalidArgument(f'swarm spec must be named "{_NAME}"', remedy="Leave the name out.")
-    # The counter survives a client that omits it. Otherwise the next client that sends it would cause a rotation.
+    # Keep the counter if a client omits it. Otherwise the next client that sends it would cause a rotation.
     no_effect = {path: text for path, text in old.without_effect.items() if path == FORCE_ROTATE}
     for path, value in _without_effect(body):
         if _pruned(value) == _pruned(msgspec.json.decode(old.without_effect.get(path, "null"))):
@@ -147,7 +152,7 @@ def read_recovered_cluster(body: RecordingObject, stored: ClusterSpec) -> Cluste
 
 
 def check_no_rotation(body: RecordingObject, stored: ClusterSpec) -> None:
-    """Raise InvalidArgument if a `ForceNewCluster` request changes `ForceRotate`. Playbooks repeat the stored value."""
+    """Raise InvalidArgument if a `ForceNewCluster` request changes `ForceRotate`. Resending its value is allowed."""
     ca_config = body.inner("Spec").inner("CAConfig")
     if ca_config.integer("ForceRotate") not in (0, int(stored.without_effect.get(FORCE_ROTATE, 0))):
         raise InvalidArgument(f"{ca_config.path_of('ForceRotate')} has changed, but the root CA was not rotated")

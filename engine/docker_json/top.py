@@ -1,6 +1,6 @@
 """List a container's processes as `ps` would for `ps_args`. No `ps` is run, because the arguments are untrusted.
 
-Options that select processes are ignored, since all of the container's are listed. Other options are rejected by name.
+Options that select processes are ignored, since all of the container's are listed. Other options are rejected.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -28,14 +28,14 @@ class _Row(NamedTuple):
         return 100 * self.process.cpu_seconds / self.age_seconds if self.age_seconds else 0.0
 
 
-def _clock(seconds: float, *, always_hours: bool) -> str:
+def _format_duration(seconds: float, *, always_hours: bool) -> str:
     minutes, second = divmod(int(seconds), 60)
     hours, minute = divmod(minutes, 60)
     days, hour = divmod(hours, 24)
     return f"{f'{days}-' if days else ''}{f'{hour:02}:' if hours or always_hours else ''}{minute:02}:{second:02}"
 
 
-def _start(row: _Row) -> str:
+def _format_start_time(row: _Row) -> str:
     return datetime.fromtimestamp(row.process.started_at, UTC).strftime("%H:%M" if row.age_seconds < 86400 else "%b%d")
 
 
@@ -56,11 +56,11 @@ _COLUMNS: Final[Mapping[str, tuple[str, Callable[[_Row], object]]]] = {
     "tname": ("TTY", lambda row: row.process.terminal),
     "stat": ("STAT", lambda row: row.process.state),
     "state": ("S", lambda row: row.process.state[:1]),
-    "stime": ("STIME", _start),
-    "start_time": ("START", _start),
-    "time": ("TIME", lambda row: _clock(row.process.cpu_seconds, always_hours=True)),
+    "stime": ("STIME", _format_start_time),
+    "start_time": ("START", _format_start_time),
+    "time": ("TIME", lambda row: _format_duration(row.process.cpu_seconds, always_hours=True)),
     "bsdtime": ("TIME", lambda row: "{}:{:02}".format(*divmod(int(row.process.cpu_seconds), 60))),
-    "etime": ("ELAPSED", lambda row: _clock(row.age_seconds, always_hours=False)),
+    "etime": ("ELAPSED", lambda row: _format_duration(row.age_seconds, always_hours=False)),
     "etimes": ("ELAPSED", lambda row: int(row.age_seconds)),
     "nlwp": ("NLWP", lambda row: row.process.threads),
     "nice": ("NI", lambda row: row.process.nice),
@@ -84,7 +84,7 @@ _SELECTION_OPTIONS: Final = "aAxew"
 
 
 def top_json(processes: pb.TopContainerResponse, ps_args: str, now: float) -> dict[str, Any]:
-    """Control characters are escaped, as `ps` hides them under dockerd. Raises InvalidArgument."""
+    """Return the response to `top`, with control characters escaped as in `ps`. Raises InvalidArgument."""
     columns = [_column(name) for name in _requested_columns(ps_args or "-ef")]
     if len(columns) > COLUMNS_MAX:
         raise InvalidArgument(f"ps: more than {COLUMNS_MAX} columns")

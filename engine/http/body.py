@@ -18,11 +18,11 @@ IDLE_TIMEOUT_SECONDS: Final = 600.0
 
 
 class RequestReader:
-    """Reads one request. What follows it stays on the wire: the next request, or a hijacked stream's input."""
+    """Reads one request. Later bytes (the next request, or a hijacked stream's input) are left in the `Wire`."""
 
     def __init__(self, wire: Wire) -> None:
         self._wire = wire
-        # One parser per request. Responses bypass it, because half of Docker's are not HTTP that h11 would allow.
+        # One parser per request. Responses bypass it, because h11 would reject many of Docker's responses.
         self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._prefetched = b""
         self._read_lock = asyncio.Lock()

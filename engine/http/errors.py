@@ -34,7 +34,7 @@ _STATUS_BY_ERROR: Final[Mapping[type[SwarmError], int]] = {
 
 
 def status_of(error: SwarmError, *, precondition: int = 409) -> int:
-    """`precondition` is this route's status for a FailedPrecondition."""
+    """Return the HTTP status for an error. `precondition` is the route's status for a FailedPrecondition."""
     if isinstance(error, HttpError):
         return error.status
     for kind in type(error).__mro__:

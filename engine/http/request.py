@@ -15,7 +15,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 _LARGE_CHUNK_BYTES = 1 << 19
 JSON_BYTES_MAX: Final = 4 << 20
-"""A secret or config of the largest size fits, in base64."""
+"""The size limit for JSON bodies. It allows the largest secret or config, encoded in base64."""
 
 _FALSE: Final = ("", "0", "no", "false", "none")
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
@@ -26,7 +26,7 @@ class Request:
     node: Node
     method: str
     path: str
-    """Without the version."""
+    """The path without the API version prefix."""
     name: str
     """The value of `{name}` in the route's path; it may contain slashes."""
     version: tuple[int, int]

@@ -97,7 +97,7 @@ class ResponseWriter:
         self._wire.unread(data)
 
     def _head(self, status: int, content_type: str, headers: Mapping[str, str], *, early: bool = False) -> bytes:
-        """`early` means that the route may still read the request body."""
+        """Return the status line and headers. `early` means that the route may still read the request body."""
         self.has_begun = True
         incoming, interim = self._incoming, b""
         if incoming.awaits_continue and not incoming.fully_received.is_set():

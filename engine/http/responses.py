@@ -31,8 +31,8 @@ class OnDisconnect(enum.Enum):
     """What happens to a streamed response when its client disconnects."""
 
     NOTICE = "the stream ends at its next chunk; a client that has only half-closed gets all of it"
-    CANCEL = "it is cancelled immediately, since it may be idle forever"
-    FINISH = "it runs to its end, so that the requested operation completes"
+    CANCEL = "the stream is cancelled immediately, since it may be idle forever"
+    FINISH = "the stream runs to its end, so that the requested operation completes"
 
 
 @dataclass(frozen=True)
@@ -93,7 +93,7 @@ def progress(
                 yield b"" if message is None else json_line(message, b"\r\n")
 
     def format_error(message: str) -> bytes:
-        # The CLI reads the first, docker-py the second.
+        # Docker's CLI reads `errorDetail`, and docker-py reads `error`.
         return json_line({"errorDetail": {"message": message}, "error": message}, b"\r\n")
 
     return Streamed(lines(), JSON, on_disconnect=on_disconnect, format_error=format_error)

@@ -12,7 +12,7 @@ Handler = Callable[[Request], Awaitable[Response]]
 
 @dataclass(frozen=True)
 class Route:
-    """A path consists of `before`, a name and `after`, or of only `before` if `after` is None."""
+    """A route. `before` and `after` are the parts of its path around `{name}`; `after` is None if it has no name."""
 
     method: str
     before: str
@@ -43,7 +43,7 @@ class Routes:
         self.all: list[Route] = []
 
     def on(self, method: str, path: str, *, precondition: int = 409) -> Callable[[Handler], Handler]:
-        """`precondition` is the status for a FailedPrecondition. A handler keeps running if its client disconnects."""
+        """Register a handler. It keeps running if its client disconnects. For `precondition`, see `status_of`."""
         before, has_name, after = path.partition("{name}")
 
         def register(handler: Handler) -> Handler:

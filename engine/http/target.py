@@ -17,7 +17,7 @@ _ABSOLUTE = re.compile(r"[a-z+]{1,16}://[^/]*")
 
 @dataclass(frozen=True)
 class Target:
-    """`moved_to`: the redirect location, if the path contains `//` or `..`."""
+    """A parsed request target. `moved_to` is the redirect location if the path contains `//` or `..`."""
 
     version: tuple[int, int]
     path: str
@@ -26,7 +26,7 @@ class Target:
 
 
 def read_target(target: str, newest: tuple[int, int]) -> Target:
-    """A path without a version means the `newest`. Raises InvalidArgument."""
+    """Parse a request target. A path without an API version gets the version `newest`. Raises InvalidArgument."""
     raw_path, separator, query = target.partition("?")
     if absolute := _ABSOLUTE.match(raw_path):
         raw_path = raw_path[absolute.end() :]

@@ -26,10 +26,10 @@ log = get_logger(__name__)
 
 HANDSHAKE_SECONDS: Final = 10.0
 HANDSHAKES_MAX: Final = 256
-"""Concurrent handshakes. The oldest is dropped, so that idle connections cannot lock clients out."""
+"""The limit on concurrent handshakes. The oldest is dropped, so that idle connections cannot lock clients out."""
 
 REVOKED: Final = "docker-api/revoked"
-"""Relative to the directory of config.toml."""
+"""The path of the revocation list, relative to the directory of config.toml."""
 
 _PLAIN_HTTP: Final = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 _HANDSHAKE_RECORD: Final = 22
@@ -166,7 +166,7 @@ class TlsAcceptor:
         return wire if wire.is_still_authorized() else None
 
     def _is_foreign_cluster(self, organizations: list[str]) -> bool:
-        """Two clusters may have imported the same CA."""
+        """Whether the certificate names another cluster. Two clusters may have imported the same CA."""
         record = read_node_record(self._node_file)
         return record is not None and organizations != [record.cluster_id]
 
@@ -223,10 +223,10 @@ class TlsAcceptor:
 
 
 def is_root_certificate(units: list[str], *, trusts_cluster: bool) -> bool:
-    """Decide from a verified certificate's organizational units whether its holder is root.
+    """Decide from a verified certificate's organizational units whether it grants root access.
 
-    A node or a user never is, even if the administrator has configured the cluster's CA as the client CA: every worker
-    and every viewer would be root everywhere.
+    Node and user certificates never do, even if the administrator has configured the cluster's CA as the client CA.
+    Otherwise every worker and every viewer would have root access to every node.
     """
     return units == [CLIENT_UNIT] if trusts_cluster else not {*OU_OF_ROLE.values(), SERVER_UNIT, USER_OU} & set(units)
 

@@ -27,7 +27,7 @@ class UserCertificate(NamedTuple):
 
 
 class Wire:
-    """One task may read while another writes. Both apply backpressure."""
+    """A client connection. One task may read while another writes, and both directions apply backpressure."""
 
     user_certificate: UserCertificate | None = None
     """None if the client is root."""
@@ -75,7 +75,7 @@ class Wire:
             await asyncio.sleep(seconds)
 
     async def until_closed(self) -> None:
-        """Return when the client has closed both halves. Over TCP that shows only once something is sent to it."""
+        """Wait until the client has closed both directions. Over TCP, this is only detected after a write."""
         if self._writer.is_closing():
             return
         loop, closed = asyncio.get_running_loop(), asyncio.Event()

@@ -75,7 +75,7 @@ def hijacked(request: Request, handler: HijackHandler, *, tty: bool) -> Hijacked
 async def _prepare_attach(
     request: Request, container: pb.Container, stdin: bool, make_stream: Callable[[Wire], ClientStream]
 ) -> HijackHandler:
-    """Return once the runtime has attached the client, which starts the container as soon as it gets the headers."""
+    """Attach in the runtime before responding: the client starts the container as soon as it gets the headers."""
     node, config = request.node, container.config
     keys = parse_keys(request.text("detachKeys", DEFAULT_KEYS))
     if container.state == pb.CONTAINER_PAUSED:

@@ -1,4 +1,4 @@
-"""Query parameters of `POST /build` that need parsing: JSON values, the limits of steps, and ignored ones."""
+"""Parse the query of `POST /build`: JSON values, resource limits for RUN steps, and ignored parameters."""
 
 from typing import Any, Final
 
@@ -30,7 +30,7 @@ def typed_query(request: Request, key: str, kind: Any) -> Any:
 
 
 def step_limits(request: Request) -> tuple[types_pb2.Resources, types_pb2.Tuning | None]:
-    """Return the limits of the classic builder's RUN steps, which follow the rules of a container's."""
+    """Return the resource limits for the classic builder's RUN steps. They are parsed like a container's limits."""
     host = JsonObject(
         {
             "Memory": request.integer("memory"),

@@ -40,7 +40,7 @@ routes = Routes()
 _rows = RowCache()
 
 _CHANGE_SECONDS = 600.0
-"""Filling a volume from an image, or deleting one, takes as long as the disk needs."""
+"""A long timeout: populating a volume from an image, or deleting a volume, is slow on a slow disk."""
 
 
 @routes.on("POST", "/containers/create", precondition=400)
@@ -81,7 +81,7 @@ async def list_containers(request: Request) -> Response:
 async def list_containers_and_images(
     node: Node, *, with_sizes: bool = False
 ) -> tuple[list[ContainerView], container_list.Images]:
-    """Return the node's containers, the newest first, and its images: three calls, however many there are."""
+    """Return the node's containers, newest first, and its images. This always takes exactly three calls."""
     containers = node.runtime.ListContainers(pb.ListContainersRequest())
     records = node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
     images = node.runtime.ListImages(
@@ -118,7 +118,7 @@ async def _container_view(node: Node, name: str) -> ContainerView:
         record = await node.local.GetOwnContainer(local_pb2.ContainerSelector(container=name))
         container = await node.runtime.GetContainer(pb.ContainerId(id=record.id))
         if container.started_at >= requested_at:
-            # It has started in between, and would be shown running without its addresses and ports.
+            # The container started between the two calls, so the record lacks its addresses and ports.
             record = await node.local.GetOwnContainer(local_pb2.ContainerSelector(container=record.id))
         return ContainerView(container, record)
 

@@ -1,7 +1,7 @@
 """Container lifecycle routes: start, stop, restart, kill, pause, rename and update.
 
 Standalone containers are changed through the worker, and a task's container through the runtime. A task's container can
-be stopped, and its service then replaces it, but it runs only once and is named by its service.
+be stopped, and its service then replaces it, but it cannot be restarted or renamed.
 """
 
 from collections.abc import Awaitable, Callable
@@ -33,7 +33,7 @@ T = TypeVar("T")
 routes = Routes()
 
 _START_SECONDS: Final = 600.0
-"""A volume may have to be mounted from a slow server."""
+"""The timeout for a start, which may have to mount a volume from a slow server."""
 _SHORT_ID_LENGTH: Final = 12
 _EMPTY_BODY_BYTES: Final = 7
 """Old clients send `{}` or `null` with a start."""
@@ -43,9 +43,9 @@ _DISCARDED_IN_UPDATES: Final = ("Init", "IOMaximumIOps", "IOMaximumBandwidth")
 async def dispatch_by_owner(
     node: Node, name: str, for_standalone: Callable[[], Awaitable[T]], for_task: Callable[[pb.Container], Awaitable[T]]
 ) -> T:
-    """Try `for_standalone` first, since the worker needs no listing. Call `for_task` if the container is a task's."""
+    """Call `for_standalone` or `for_task`, whichever applies. The former is tried first: it needs no lookup."""
     if len(name) < _SHORT_ID_LENGTH and may_be_shown_id(name):
-        # The worker knows no tasks, so it would not notice that a short prefix also matches one.
+        # The worker only searches standalone containers, so it would miss that a short prefix also matches a task.
         await find_container(node, name)
     try:
         return await for_standalone()

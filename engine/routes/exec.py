@@ -31,7 +31,7 @@ RESIZE_SECONDS: Final = 10.0
 
 _CANNOT_EXECUTE: Final = 126
 _UNKNOWN_EXIT_CODE: Final = 255
-"""The exit code of a process whose runtime has exited."""
+"""The exit code that is reported if the runtime daemon exits before the process does."""
 
 
 @routes.on("POST", "/containers/{name}/exec")
@@ -179,7 +179,7 @@ async def _start_process(node: Node, instance: Exec, size: pb.TerminalSize | Non
 
 
 async def _follow(instance: Exec, relay: Relay) -> None:
-    """Record the exit code before the client reads EOF, because the client then asks for the code."""
+    """Relay the process's streams, and record its exit code before sending EOF: the client asks for it next."""
     assert instance.call is not None
     try:
         await relay.until_the_process_ends()

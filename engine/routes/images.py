@@ -80,7 +80,7 @@ async def remove(request: Request) -> Response:
 
 
 async def _untag_all_but_one(node: Node, image: pb.Image) -> None:
-    """The runtime removes an image with several names only by force, which would also untag an image that is in use."""
+    """Remove an image's extra names. Otherwise its removal would need `force`, which also untags images in use."""
     for name in image.references[1:]:
         await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=name), timeout=FOREVER_SECONDS)
 

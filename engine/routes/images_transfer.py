@@ -1,6 +1,6 @@
 """Transfer images: pull, push, load and save, and query a registry.
 
-A client's credentials go to the runtime with that one call, and neither stores them.
+A client's credentials are passed to the runtime for a single call, and are never stored.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -158,7 +158,7 @@ async def load(request: Request) -> Response:
 
 
 async def _failed_stream(error: SwarmError) -> _Lines:
-    """dockerd reports a bad archive after status 200, and docker-py raises ImageLoadError only for that."""
+    """Report an error inside a 200 response, as dockerd does. Only then does docker-py raise ImageLoadError."""
     yield None
     raise error
 

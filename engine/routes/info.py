@@ -45,7 +45,7 @@ async def _node_info(node: Node) -> tuple[Json, list[str]]:
 
 
 def _public_info(node: Node) -> Json:
-    """For viewers and operators: the machine, without its containers, images and settings."""
+    """Return the info that viewers and operators see: the machine, without its containers, images and settings."""
     runtime = pb.RuntimeVersion(kernel=os.uname().release)
     machine, now = _machine(node.paths), SYSTEM_CLOCK.now()
     return info_json(machine, runtime, (), DEFAULT_SETTINGS, images=0, now=now, newest=node.newest_version)

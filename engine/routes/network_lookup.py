@@ -27,11 +27,11 @@ log = get_logger(__name__)
 
 CALL_TIMEOUT_SECONDS = 15.0
 BEST_EFFORT_SECONDS = 3.0
-"""Timeout for a response that is optional."""
+"""Timeout for calls whose result can be left out of the response."""
 
 
 async def call_managers(node: Node, method: str, request: object, *, seconds: float = CALL_TIMEOUT_SECONDS) -> Any:
-    """Raises NotAManager outside of a cluster, and Unavailable."""
+    """Call a method of the managers' Networks service. Raises Unavailable, or NotAManager outside a cluster."""
     managers = await node.managers()
     try:
         # A worker may try several managers, so it needs an overall deadline too.

@@ -30,7 +30,7 @@ from pyswarm.proto.v1 import local_pb2, runtime_pb2, types_pb2
 from pyswarm.proto.v1 import networks_pb2 as pb
 
 CONNECT_SECONDS = 60.0
-"""The worker may have to wait for the managers, and for a lock."""
+"""Timeout for a network connect or disconnect, in which the worker may wait for the managers and for a lock."""
 
 routes = Routes()
 

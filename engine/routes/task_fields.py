@@ -18,8 +18,8 @@ from pyswarm.proto.errors import SwarmError
 
 log = get_logger(__name__)
 
-_OMITTED: Final = {"Slot": 0, "NetworksAttachments": []}
-"""The `docker` command applies a template to the raw JSON here, and fails on a field that is left out."""
+_FIELD_DEFAULTS: Final = {"Slot": 0, "NetworksAttachments": []}
+"""Defaults for omitted fields. Docker's CLI applies its template to the raw JSON, and fails on a missing field."""
 
 
 async def task_fields(request: Request) -> dict[str, Any]:
@@ -32,4 +32,4 @@ async def task_fields(request: Request) -> dict[str, Any]:
         return {}
     assert isinstance(response, Buffered)
     task: dict[str, Any] = msgspec.json.decode(response.body)
-    return {**_OMITTED, **task, "Status": {"Message": "", "Err": "", **task["Status"]}}
+    return {**_FIELD_DEFAULTS, **task, "Status": {"Message": "", "Err": "", **task["Status"]}}

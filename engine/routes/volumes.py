@@ -98,9 +98,9 @@ async def remove(request: Request) -> Response:
         if not (cluster and await cluster.remove(name)) and not request.flag("force"):
             raise _no_such_volume(name) from error
     except FailedPrecondition as error:
-        if holders := (await _find_volume(node, name)).containers:
+        if container_ids := (await _find_volume(node, name)).containers:
             raise FailedPrecondition(
-                f"remove {name}: volume is in use - [{', '.join(map(shown_id, holders))}]", remedy=""
+                f"remove {name}: volume is in use - [{', '.join(map(shown_id, container_ids))}]", remedy=""
             ) from error
         raise
     return empty()

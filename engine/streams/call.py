@@ -13,7 +13,7 @@ _QUEUE_SIZE: Final = 4
 
 
 class ProcessCall:
-    """The caller must always close it."""
+    """A streaming call to a container's process. The caller must always close it."""
 
     def __init__(self, method: Callable[[AsyncIterator[pb.ExecInput]], Any], first: pb.ExecInput) -> None:
         self._inputs: asyncio.Queue[pb.ExecInput | None] = asyncio.Queue(_QUEUE_SIZE)

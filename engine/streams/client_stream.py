@@ -16,7 +16,7 @@ class ClientStream:
         self.wire = wire
         self.streams = streams
         self.framed = framed
-        self._has_begun = False
+        self._has_written = False
 
     async def read(self) -> bytes:
         """Return b"" once the client's input has ended."""
@@ -29,8 +29,8 @@ class ClientStream:
 
     async def write(self, data: bytes) -> None:
         """Send data that is already framed, if it needs to be."""
-        if not self._has_begun:
-            self._has_begun = True
+        if not self._has_written:
+            self._has_written = True
             # docker-py buffers the headers but then reads the raw socket, so it loses data that arrives with them.
             await self.wire.until_consumed()
         await self.wire.write(data)

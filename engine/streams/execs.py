@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1.runtime_pb2 import ExecConfig
 
 BYTES_MAX: Final = 8 << 20
-"""Total size of all instances. The oldest that are not running are evicted for a new one."""
+"""The size limit for all exec instances together. The oldest that are not running are evicted to make room."""
 
 _RECORD_BYTES: Final = 1024
 

@@ -13,12 +13,12 @@ from pyswarm.engine.streams.client_stream import ClientStream
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 LAST_INPUT_SECONDS: Final = 0.2
-"""The runtime does not acknowledge input, and cancelling a call loses the data in flight."""
+"""How long to wait after the last input: the runtime sends no acknowledgement, and cancelling loses data in flight."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class InputOptions:
-    """How to treat a client's input. `keys` detach the client, and so does EOF if `stdin_stays_open`."""
+    """How to treat a client's input. Typing `keys` detaches the client. With `stdin_stays_open`, so does EOF."""
 
     is_read: bool
     keys: bytes = b""

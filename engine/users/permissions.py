@@ -37,7 +37,7 @@ _OPERATOR: Final = (
 )  # fmt: skip
 
 _OPERATOR_AUDITED: Final = ("POST /networks/create", "DELETE /networks/{name}")
-"""An admin can also create and remove this node's own networks with them."""
+"""These routes are audited because an admin can also use them to create and remove this node's local networks."""
 
 _ADMIN: Final = (
     # The manager records these itself.

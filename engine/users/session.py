@@ -107,10 +107,10 @@ class _Session:
 
     async def dispatch(self, route: Route, request: Request) -> Response:
         if self._has_ended:
-            raise ClientDisconnected  # a pipelined request that was read before the end
+            raise ClientDisconnected  # a pipelined request that was read before the session ended
         try:
             permission = authorize(self._user, route.pattern)
-            # Both calls also confirm the user now: a manager that hangs does not end its stream.
+            # Either call also checks that the user is still valid, since a hung manager would not end `WatchCaller`.
             if permission.is_audited and is_admin(self._user):
                 await self._record(route, request)
             elif permission.role is UserRole.ADMIN:

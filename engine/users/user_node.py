@@ -1,7 +1,7 @@
-"""The node's clients as one user's connection sees them.
+"""Clients of the node's daemons, restricted to the rights of one user.
 
 Every call to the manager is made as the user. The other daemons do not authenticate users and serve every caller as
-root, so only an admin reaches them: a route that skips this check is refused.
+root, so only an admin may reach them. This is enforced here too, in case a route forgets to check.
 """
 
 from collections.abc import Callable, Sequence
@@ -46,7 +46,7 @@ class UserNode(Node):
         return self._root.record()
 
     async def managers(self) -> Managers:
-        """Never use a worker's pool, which presents the node's certificate: this node may have been demoted."""
+        """Return the local manager. Never use the manager pool, which would act as the node, not as the user."""
         self.require_manager()
         return self._local_manager
 

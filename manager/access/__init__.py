@@ -1,6 +1,6 @@
 """What users may read and write, by their role and scope (pure). docs/reference/access.md describes the rules.
 
-The gRPC gate (common/rpc) has already checked the lowest role of each method. manager/api calls this package.
+The auth interceptor (common/rpc) has already checked each method's minimum role. manager/api calls this package.
 
     rights.py       a caller's role and scope
     scope.py        which stacks, names, networks and ports a scope covers
@@ -8,10 +8,10 @@ The gRPC gate (common/rpc) has already checked the lowest role of each method. m
     writes.py       the rules for each change of a plan, denied by default
     services.py     the rules for services, and for the secrets and configs that they use
     volumes.py      the rules for volume mounts
-    elevation.py    the classification of every field of a service's spec
+    elevation.py    which settings of a service need an admin
     networks.py     the rules for networks
-    requests.py     early checks of a scoped user's request, so that a decider's errors reveal nothing
+    requests.py     early checks of a scoped user's request, so that later errors reveal nothing about other stacks
     view.py         the snapshot and the events that a scoped user sees
     redaction.py    the fields that a role may not read, and other stacks' names in messages
-    values.py       the values of variables in commands, which viewers may not read either
+    values.py       hides environment values that were substituted into commands from viewers
 """

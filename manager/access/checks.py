@@ -1,6 +1,6 @@
 """The checks that the API applies to a caller's requests and plans (pure).
 
-Root and admins pass them all. The rules are imported on the first call by another role, so that a cluster without
+Root and admins pass them all. The rules are imported when a non-admin first calls, so that a cluster without
 viewers and operators does not spend memory on them.
 """
 

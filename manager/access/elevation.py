@@ -1,9 +1,9 @@
 """Which settings of a service give access to the node, and so need an admin (pure).
 
 Every field of every record in a `ServiceSpec` declares who may set it (proto/model/fields.py). This module has the
-rules of the fields where that depends on the value. A field without a declaration is elevated unless it has its
-default, and fails tests/manager/access/test_elevation.py. Node policies (common/specs/privileges.py) apply in addition,
-to everybody.
+rules for the fields where that depends on the value. A setting that needs an admin is called *elevated*. An undeclared
+field fails tests/manager/access/test_elevation.py, and is elevated unless it has its default value. Node policies
+(common/specs/privileges.py) apply in addition, to all users.
 """
 
 import re
@@ -44,7 +44,7 @@ _LOG_OPTIONS: Final = frozenset(
     splunk-token splunk-source splunk-sourcetype splunk-index splunk-format splunk-verify-connection
     splunk-gzip splunk-gzip-level splunk-index-acknowledgment""".split()  # noqa: SIM905
 )
-"""The runtime, as root on the node's network, connects to log addresses and reads `splunk-capath`."""
+"""Log options that operators may set. Addresses and `splunk-capath` are excluded: the runtime uses them as root."""
 _TMPFS_OPTIONS: Final = frozenset(
     """mode uid gid size nr_inodes nr_blocks mpol defaults suid nosuid nodev exec noexec sync async dirsync mand nomand
     atime noatime diratime nodiratime relatime norelatime strictatime nostrictatime noswap
@@ -53,14 +53,14 @@ _TMPFS_OPTIONS: Final = frozenset(
 _ULIMITS: Final = frozenset(
     "core cpu data fsize locks memlock msgqueue nofile nproc rss rttime sigpending stack".split()  # noqa: SIM905
 )
-"""Not `nice` and `rtprio`, which let a process run ahead of the node's daemons."""
+"""Ulimits that operators may set. `nice` and `rtprio` could give a process priority over the node's daemons."""
 _PRIVATE_NAMESPACES: Final = ("", "private", "shareable", "none")
 _CDI_GPU: Final = re.compile(r"[^/=]+/gpu=[^/=]+")
 _RESERVED_LABEL_PREFIX: Final = "pyswarm."
 
 
 class Rule(NamedTuple):
-    """`find` takes a record and the field's value, and yields a clause for each way in which it is elevated."""
+    """A field's rule. `find` takes a record and the field's value, and yields each reason why it needs an admin."""
 
     find: Callable[[Any, Any], Iterable[str]]
     remedy: str = REMOVE_REMEDY
@@ -152,7 +152,7 @@ def _device(_: object, source: str) -> Iterator[str]:
 
 
 def _device_ids(request: confinement.DeviceRequest, ids: Iterable[str]) -> Iterator[str]:
-    """With any other driver, the runtime selects among GPUs only (common/specs/cdi.py)."""
+    """Only CDI requests can name devices other than GPUs (common/specs/cdi.py)."""
     if request.driver == confinement.CDI:
         yield from (f"the device {name} gives access to the node" for name in ids if not _CDI_GPU.fullmatch(name))
 

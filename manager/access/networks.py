@@ -1,6 +1,6 @@
 """Which settings of a new network need an admin (pure).
 
-A field that `NETWORK_FIELDS` does not classify fails the build, as for services (elevation.py).
+A test fails if a field is missing from `NETWORK_FIELDS`, as for services (elevation.py).
 """
 
 from collections.abc import Iterator

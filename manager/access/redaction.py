@@ -44,7 +44,7 @@ _PUBLIC_VOLUME_OPTIONS: Final = ("type", "device")
 """The local driver's third option, `o`, holds the password of a CIFS share."""
 _NAME: Final = re.compile(r"(?P<names>[\w-]++(?:\.[\w-]++)*)")
 _QUOTED_CODES: Final = (ReasonCode.WRITER, ReasonCode.WRITER_DOWN, ReasonCode.EXCLUSIVE_MOUNT)
-"""The reasons with an owner that other messages quote."""
+"""Reason codes whose messages name an owner and may be quoted inside other messages."""
 
 
 def redact(subject: Stored, role: UserRole, scope: Scope | None) -> Stored:
@@ -62,12 +62,12 @@ def redact(subject: Stored, role: UserRole, scope: Scope | None) -> Stored:
 
 
 def mask(text: str, scope: Scope) -> str:
-    """Return text that quotes stored states or agents, with the names that are outside the scope replaced."""
+    """Hide the names that are outside the scope in a stored status message or an agent's error."""
     return _mask_matches(text, scope, naming_phrases())
 
 
 def mask_error(error: SwarmError, scope: Scope) -> None:
-    """Mask a decider's error in place. A remedy that names a hidden object is replaced: it needs an admin anyway."""
+    """Mask an error in place. A remedy that names a hidden object is replaced, since only an admin could follow it."""
     if HIDDEN in error.remedy:
         error.remedy = "Something outside your stacks uses it: ask an admin."
     if isinstance(error, Conflict) and error.kind == "service" and not error.expected:  # that service has the name
@@ -115,7 +115,7 @@ def _public_root(root: RootCA) -> RootCA:
 def _for_viewer(subject: Object) -> Object:
     match subject:
         case Service():
-            # `as_sent` has request fields as they were sent, and a hash against which values could be guessed.
+            # `as_sent` holds raw request fields, and a hash that would let a viewer test guesses of hidden values.
             previous = subject.previous_spec and _without_values(subject.previous_spec)
             return replace(subject, spec=_without_values(subject.spec), previous_spec=previous, as_sent=None)
         case Revision():

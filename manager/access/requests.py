@@ -1,8 +1,8 @@
-"""Check what a scoped user asks for before a decider sees it (pure).
+"""Check a scoped user's request before a plan is made for it (pure).
 
-Deciders work on the whole cluster: their errors, and plans that change nothing, would show whether another stack has an
-object of some name, or a secret with some content. These checks apply the rules of writes.py earlier, to the request.
-They grant nothing: the plan is still authorized.
+Planning sees the whole cluster, so an error or an empty plan could reveal that another stack has an object with a given
+name, or a secret with given content. These checks apply the rules of writes.py earlier, to the request.
+Passing them grants nothing: the resulting plan must still be authorized.
 """
 
 from collections.abc import Iterator, Sequence

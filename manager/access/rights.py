@@ -30,7 +30,7 @@ class Rights(Struct, frozen=True):
         return self.role is UserRole.ADMIN
 
     def shows(self, subject: Labelled) -> bool:
-        """Whether the object exists for this caller."""
+        """Whether the object is visible to this caller."""
         return self.scope is None or self.scope.shows(subject)
 
     def has_stack(self, stack: str) -> bool:
@@ -43,12 +43,12 @@ class Rights(Struct, frozen=True):
         return subject if self.is_admin else redaction.redact(subject, self.role, self.scope)
 
     def mask(self, text: str) -> str:
-        """Return text that quotes stored states or agents without the names of other stacks' objects."""
+        """Hide the names of other stacks' objects in a stored status message or an agent's error."""
         return text if self.scope is None else redaction.mask(text, self.scope)
 
     @contextmanager
     def masking_errors(self) -> Iterator[None]:
-        """Hide other stacks' names in the messages that are composed in the block. Deciders see all stacks."""
+        """Hide other stacks' names in the messages that are composed in the block. Planning sees all stacks."""
         token = name_filter.set(None if self.scope is None else partial(redaction.is_shown, scope=self.scope))
         try:
             yield

@@ -36,7 +36,7 @@ class Scope(Struct, frozen=True):
         )
 
     def has_name(self, name: str) -> bool:
-        """Whether a name starts with `STACK_` for one of the stacks. It says nothing about an object that exists."""
+        """Whether a name starts with `STACK_` for one of the stacks. An existing object's label is not checked."""
         return any(
             name.startswith(prefix) and (not stack.endswith("*") or "_" in name[len(prefix) :])
             for stack, prefix in zip(self.stacks, self._prefixes(), strict=True)
@@ -51,7 +51,7 @@ class Scope(Struct, frozen=True):
         return self.has_name(name) and all(map(self.has_stack, owning_stacks(snapshot, name)))
 
     def has_dependent(self, snapshot: Snapshot, dependent: Dependent) -> bool:
-        """Whether a dependent is one of the stacks or of their services. A removed service may have only its name."""
+        """Whether a dependent is a stack or service in the scope. A removed service may be known only by its name."""
         holder, spec = dependent.holder, dependent.spec
         if spec is None:
             return isinstance(holder, Stack) and self.has_stack(holder.id)
@@ -64,7 +64,7 @@ class Scope(Struct, frozen=True):
         return any(port in port_range for port_range in self.ports)
 
     def has_host(self, host: str) -> bool:
-        """`*.DOMAIN` grants all names below the domain, wildcards too. Nothing grants a route without a host."""
+        """Whether this host may be routed. `*.DOMAIN` covers all subdomains; an empty host is never allowed."""
         return any(host.endswith(name[1:]) if name.startswith("*.") else host == name for name in self.domains)
 
     def shares_network(self, name: str) -> bool:
@@ -123,7 +123,7 @@ def is_reserved_stack(snapshot: Snapshot, stack: str) -> bool:
 
 
 def check_new_stack(snapshot: Snapshot, stack: str) -> None:
-    """Raise FailedPrecondition if `is_reserved_stack`. This applies to root too."""
+    """Raise FailedPrecondition if a new stack's name collides with a user's scope. This applies to root too."""
     if snapshot.stack(stack) is None and is_reserved_stack(snapshot, stack):
         raise FailedPrecondition(
             f"cannot create stack {stack}: its names and volumes would overlap those of a user's scope",

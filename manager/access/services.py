@@ -76,7 +76,8 @@ class ServiceRules:
             yield cause._replace(message=message.removesuffix(" and needs an admin"), remedy=_RESTRICTED_REMEDY)
 
     def of_payload(self, payload: Payload) -> Iterator[Refusal]:
-        """Yield a refusal if anything that the operator may not change uses any version of this secret or config.
+        """Yield a refusal if any version of this secret or config is used by an object that the operator may not
+        change.
 
         Stacks resolve names to the newest version at each deploy and rollback, so earlier specs count too.
         """
@@ -127,7 +128,7 @@ class ServiceRules:
         return self._rights.scope is None or self._rights.scope.has_dependent(self._snapshot, dependent)
 
     def _first_restriction(self, service: Service) -> Refusal | None:
-        """Tasks of an earlier revision count until they end: files that are replaced in place would reach them."""
+        """Return why a service is restricted. Running tasks of old revisions count, as they get updated files too."""
         if restrictions := self.restrictions(service.spec, service.ports):
             return restrictions[0]
         for revision in self._snapshot.revisions_of_service(service.id):
@@ -141,7 +142,7 @@ class ServiceRules:
         return None
 
     def _rollback_refusals(self, service: Service) -> Iterator[Refusal]:
-        """An operator can make tasks fail, and the leader would then write the previous spec on its own authority."""
+        """Refuse a change that could roll back to a restricted spec: the operator could force that rollback."""
         previous = service.previous_spec
         may_roll_back = (
             service.spec.update_config.failure_action is FailureAction.ROLLBACK

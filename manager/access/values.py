@@ -1,4 +1,4 @@
-"""Hide the values of a container's variables where they occur in its commands, and the headers of its hook (pure).
+"""Hide environment values that appear in a container's commands, and the headers of its pre-stop hook (pure).
 
 A manifest's `$(NAME)` and a stack file's `${NAME}` are substituted before the spec is stored, and nothing marks the
 result. So the values are searched for, which also covers the specs that earlier releases stored.
@@ -17,7 +17,7 @@ SHORT_VALUE_CHARACTERS: Final = 3
 """A value such as `1` occurs in unrelated text, so it matches only as a whole word."""
 
 SEARCH_STEPS_MAX: Final = 2_000_000
-"""The limit on values times characters. Above it, the commands are hidden without a search."""
+"""The limit on (number of values * characters to search). Above it, the commands are hidden completely."""
 
 _HEADER: Final = re.compile(r"""--header '([^:\s]*+):[^']*+(?:'"'"'[^']*+)*'""")
 """Matches a header of a translated `preStop.httpGet` (cli/kubernetes/pod/lifecycle.py), as quoted by `shlex`."""
@@ -28,9 +28,9 @@ _WORD_CHARACTER: Final = re.compile(r"[\w.]")
 
 
 def without_substituted_values(container: ContainerSpec, placeholder: str) -> ContainerSpec:
-    """Return the container with `placeholder` in its command, arguments, probes, hook and subpaths. `env` stays."""
+    """Replace environment values in the command, arguments, probes, hook and subpaths. `env` itself is unchanged."""
     raw_values = {entry.partition("=")[2] for entry in container.env}
-    # Nodes fill placeholders into variables but not into commands, so only the former have their braces escaped.
+    # Nodes expand templates in variables but not in commands, so braces are only escaped in variables.
     values = (raw_values | {value.replace(LITERAL_BRACES, "{{") for value in raw_values}) - {""}
     hook = tuple(_HEADER.sub(lambda m: f"--header '{m[1]}: {placeholder}'", word) for word in container.pre_stop)
     texts = (*container.command, *container.args, *container.healthcheck.test, *container.readiness.test, *hook)

@@ -36,7 +36,7 @@ from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import ManagedVolume
 
 _SHARED_KINDS: Final[tuple[Kind, ...]] = ("cluster", "node", "target")
-"""The health of a volume's backups depends on its target. No method returns targets from this view."""
+"""Kinds that are not filtered. Backup targets are needed to compute backup health, but are never returned."""
 
 
 def view_of(snapshot: Snapshot, rights: Rights) -> Snapshot:
@@ -70,7 +70,7 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
 
 
 def _shows_revision(snapshot: Snapshot, scope: Scope, revision: Revision) -> bool:
-    """A removed service has no label while its tasks stop. Its name is not enough: root may own it."""
+    """Whether a revision is visible. If its service was removed, both its name and its stack label must match."""
     if (service := snapshot.service(revision.service_id)) is not None:
         return scope.owns(service)
     stack = spec_of_revision(snapshot, revision).labels.get(STACK_LABEL, "")
@@ -99,7 +99,7 @@ class EventFilter:
         return tuple(self._without_history(event) for event in events if self._shows(event.object, snapshot))
 
     def _without_history(self, event: Event) -> Event:
-        """An object that was moved into the scope must not reveal what it was in its former stack."""
+        """Drop the old state of an object that was just moved into the scope, since that belonged to another stack."""
         is_moved = isinstance(event.old, Service | Secret | Config) and not self._scope.shows(event.old)
         return replace(event, old=None) if is_moved else event
 

@@ -1,4 +1,4 @@
-"""Which volumes an operator may mount (pure). manager/ownership knows their owners and their other users.
+"""Which volumes an operator may mount (pure). manager/ownership finds their owners and users.
 
 A volume may be a host directory, or hold a service's secrets or the programs that it runs. Whoever mounts it therefore
 gains the access of its other users.
@@ -25,14 +25,14 @@ from pyswarm.proto.model.spec import ServiceSpec
 _REMEDY: Final = "Use a volume of another name, or ask an admin to deploy this mount."
 
 
-class _User(NamedTuple):
+class _MountingService(NamedTuple):
     dependent: Dependent
     spec: ServiceSpec
     use: VolumeUse
 
 
 class VolumeRules:
-    """The rules for one operator and one snapshot. `is_restricted` tells which dependents are off limits to them."""
+    """The rules for one operator and one snapshot. `is_restricted` says if the operator may not change a dependent."""
 
     def __init__(
         self,
@@ -69,20 +69,20 @@ class VolumeRules:
                 return f"{description} uses the volume {volume.name}, so mounting it needs an admin"
         return "" if self._scope is None else self._ownership_refusal(self._scope, volume, users)
 
-    def _users(self, volume: VolumeUse) -> Iterator[_User]:
+    def _users(self, volume: VolumeUse) -> Iterator[_MountingService]:
         for dependent, use in self._dependents.of_volume(volume):
             tasks = self._dependents.tasks_of(dependent)
             if dependent.spec is not None and (not tasks or any(may_still_run(self._snapshot, t) for t in tasks)):
-                yield _User(dependent, dependent.spec, use)
+                yield _MountingService(dependent, dependent.spec, use)
 
-    def _has_mount(self, users: Sequence[_User], volume: VolumeUse, need: Need) -> bool:
+    def _has_mount(self, users: Sequence[_MountingService], volume: VolumeUse, need: Need) -> bool:
         """Whether a spec that the operator controls gives all the access of this mount."""
         return any(
             user.dependent.need is need and user.use.covers(volume) and not self._is_restricted(user.dependent)
             for user in users
         )
 
-    def _describe(self, user: _User, volume: VolumeUse) -> str:
+    def _describe(self, user: _MountingService, volume: VolumeUse) -> str:
         """Describe a restricted user of the volume; "" if that user does not block the operator's mount."""
         scope = self._scope
         if scope is None or elevations(user.spec):
@@ -99,7 +99,7 @@ class VolumeRules:
         )
         return "" if is_guest else "a service outside your stacks"
 
-    def _ownership_refusal(self, scope: Scope, volume: VolumeUse, users: Sequence[_User]) -> str:
+    def _ownership_refusal(self, scope: Scope, volume: VolumeUse, users: Sequence[_MountingService]) -> str:
         names = [volume.name]
         if "{{" in volume.name:
             names += (use.name for use in self._known_volumes if use.may_be(volume))
@@ -118,7 +118,7 @@ class VolumeRules:
 
     @cached_property
     def _colliding_prefixes(self) -> list[VolumeUse]:
-        """Root can create a colliding stack with Docker's CLI, where nothing refuses it."""
+        """Return the volume name patterns of colliding stacks. Root can create those with Docker's CLI, unchecked."""
         scope = self._scope
         stacks = filter(scope.collides_with, existing_stacks(self._snapshot)) if scope is not None else ()
         return [VolumeUse(stack + "_{{}}", "", read_only=False) for stack in stacks]

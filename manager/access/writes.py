@@ -1,6 +1,6 @@
 """Authorize a user's write by its plan (pure).
 
-Every write of every method passes here (`Writer`), so the rules hold for single calls, streams, stacks and rollbacks
+`Writer` runs these checks on every write, so the rules hold for single calls, streams, stacks and rollbacks
 alike. A change is refused unless a rule below allows its kind of object and its kind of change.
 """
 
@@ -70,7 +70,7 @@ class PlanCheck:
             yield Refusal("", "", "", "a viewer may not change anything", _ASK_ADMIN)
         elif old is None and not isinstance(change, Create):
             return  # it was removed meanwhile, so the store rejects an update, and a delete does nothing
-        elif _follows_from_routes(old, new):
+        elif _is_route_side_effect(old, new):
             return
         elif isinstance(old, Labelled) and self._rights.scope is not None and not self._rights.scope.owns(old):
             yield Refusal("", "", "", f"this would change a {kind} outside your stacks", _ASK_ADMIN)
@@ -141,7 +141,7 @@ class PlanCheck:
             yield Refusal(kind, name, "labels", message, "Choose a stack name without an underscore.")
 
     def _owns_versions(self, kind: str, base: str) -> bool:
-        """A new version replaces the others wherever their name is used."""
+        """Whether the caller owns all versions of a secret or config. A new version replaces them everywhere."""
         assert self._rights.scope is not None
         versions = self._snapshot.secrets_named(base) if kind == "secret" else self._snapshot.configs_named(base)
         return all(map(self._rights.scope.owns, versions)) if versions else self._rights.scope.has_name(base)
@@ -152,9 +152,9 @@ class PlanCheck:
                 yield from self._services.of_payload(payload)
 
     def _of_recorded_networks(self, old: Stack | None, new: Stack) -> Iterator[Refusal]:
-        """A deploy applies every service that it records, but leaves an existing network as it is.
+        """Check a stack's recorded specs for existing networks, which a deploy does not apply.
 
-        The recorded spec would still take effect if the network were removed and an admin rolled the stack back.
+        Such a spec would still take effect if the network were removed and an admin rolled the stack back.
         """
         recorded = (*old.networks, *old.previous_networks) if old is not None else ()
         for spec in new.networks:
@@ -190,7 +190,7 @@ class PlanCheck:
         return scale.id in self._written_services or ("service", scale.id) in self._deleted
 
     def _is_deployed(self, volume_id: str, new: Object | None) -> bool:
-        """A volume changes with the mounts of the written services, which their own rule checks."""
+        """Whether a volume's change follows from the mounts of a service in this plan, which is checked separately."""
         if not isinstance(new, ManagedVolume):
             old = self._snapshot.find(ManagedVolume, volume_id)
             return old is not None and not is_created(old) and old.name in self._mounted_volumes
@@ -201,7 +201,7 @@ class PlanCheck:
         return {name for s in self._written_services.values() for name, _ in named_mounts(self._snapshot, s)}
 
     def _is_orphaned(self, location: VolumeHome) -> bool:
-        """Removing any service also prunes the oldest volume locations of removed ones."""
+        """Whether the location's service is gone. Removing any service also prunes the oldest such locations."""
         service = self._snapshot.service_by_name(location.id.rpartition(".")[0])
         return service is None or ("service", service.id) in self._deleted
 
@@ -215,8 +215,8 @@ class PlanCheck:
         return {(change.kind, change.id) for change in self._changes if isinstance(change, Delete)}
 
 
-def _follows_from_routes(old: Object | None, new: Object | None) -> bool:
-    """The first route creates the proxy's network, and the last may remove the proxy. No request asks for either."""
+def _is_route_side_effect(old: Object | None, new: Object | None) -> bool:
+    """Whether a change is a side effect of routes: creating the proxy's network, or removing the proxy."""
     if isinstance(new, Network):
         return new.id == PROXY_NETWORK_ID and not new.is_going
     return new is None and isinstance(old, Service) and is_managed(old.spec)

@@ -23,7 +23,7 @@ from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.states import TaskState
 
 QUARANTINED_MAX: Final = 16_384
-"""An address leaves quarantine once this many were freed after it, so that a /8 need not be remembered in full."""
+"""An address leaves quarantine once this many others were freed after it. This bounds memory use in a large subnet."""
 
 
 def full_network(task: Task) -> str:

@@ -15,7 +15,7 @@ from pyswarm.proto.model.reasons import ReasonCode, StateReason
 NETWORK_CACHE_SIZE: Final = 8_192
 
 UPPER_TRIES: Final = 8
-"""How many addresses of the upper half are tried before all others. Tasks are allocated from the lower end."""
+"""How many addresses `address_for` tries in the upper half of a subnet first. Tasks use the lower end."""
 
 NETWORK_FULL_REMEDY: Final = (
     "Scale down a service on this network, or move services to a larger network: `pyswarm network create --subnet …`."

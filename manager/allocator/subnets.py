@@ -161,7 +161,7 @@ class SubnetAllocator:
         for pool, length in candidates:
             yield self._free_in(pool, length, self._routes.widest)
         for pool, length in candidates:
-            narrow = _Spans(span for span in self._routes.every if span.last - span.first + 1 < pool.num_addresses)
+            narrow = _Spans(span for span in self._routes.spans if span.last - span.first + 1 < pool.num_addresses)
             yield self._free_in(pool, length, narrow)
         for pool, length in candidates:
             yield self._free_in(pool, length)
@@ -189,7 +189,7 @@ def overlaps_nodes(snapshot: Snapshot, subnet: AnySubnet) -> bool:
 class _Routes(NamedTuple):
     """The networks that nodes have routes to, and the nodes' own addresses."""
 
-    every: list[_Span]
+    spans: list[_Span]
     widest: _Spans
 
 
@@ -227,7 +227,7 @@ def _routes_of(snapshot: Snapshot) -> list[_Span]:
 
 
 def ula_prefix(cluster_id: str) -> IPv6Network:
-    """Return the cluster's own /48 of unique local addresses: with 40 bits that are unlikely to collide (RFC 4193)."""
+    """Return the cluster's unique local IPv6 /48. Its 40-bit global id is a hash of the cluster id (RFC 4193)."""
     return IPv6Network((b"\xfd" + sha256(cluster_id.encode()).digest()[:5] + bytes(10), 48))
 
 

@@ -30,7 +30,7 @@ def authorize_caller(snapshot: Snapshot, changes: Sequence[Change]) -> None:
 def commit_filter(rights: Rights) -> Callable[[Commit], Commit]:
     """Return a function that removes other stacks' events from the commits of one stream.
 
-    The gate ends a user's streams when the role or scope changes, so the rights at the start hold throughout.
+    The auth interceptor ends a user's streams when their role or scope changes, so `rights` stays valid throughout.
     """
     if rights.scope is None:
         return lambda commit: commit

@@ -51,7 +51,7 @@ class _PathQuery:
 
 
 class PathQueries:
-    """Path queries to nodes. `send` sends one to a node, and returns whether an answer can be expected."""
+    """Asks nodes which host paths they have. `send` sends a query, and returns whether an answer can be expected."""
 
     def __init__(self, send: Callable[[str, pb.PathQuery], bool], entropy: Entropy) -> None:
         self._send = send
@@ -126,7 +126,7 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
 
     async def ListPassedOver(self, request: pb.ListPassedOverRequest, context: Any) -> pb.ListPassedOverResponse:
         snapshot = await visible_part(self._store.view, caller_rights())
-        services = await asyncio.to_thread(_passed_over, _validated_specs(request.services), snapshot)
+        services = await asyncio.to_thread(_node_policy_exclusions, _validated_specs(request.services), snapshot)
         return pb.ListPassedOverResponse(services=services)
 
 
@@ -143,7 +143,7 @@ def _node_policy_warnings(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> l
     return [text for spec in privileged for text in policies.warnings_of(spec)]
 
 
-def _passed_over(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[pb.PassedOver]:
+def _node_policy_exclusions(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[pb.PassedOver]:
     policies, results = NodePolicies(snapshot.nodes()), []
     for spec in specs:
         deployed = snapshot.service_by_name(spec.name)

@@ -89,7 +89,7 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
         return self._store.view
 
     def _events_between(self, after_version: int, version: int) -> list[Event] | None:
-        """A version above the store's current one predates a restore from a backup."""
+        """Return None if the history does not cover the range, as when the client's version predates a restore."""
         if not 0 < after_version <= version:
             return None
         try:

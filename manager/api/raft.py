@@ -27,7 +27,7 @@ Ping = Callable[[str], Awaitable[pb.RaftPingResponse]]
 
 
 class PingServicer(raft_pb2_grpc.RaftMembershipServicer):
-    """Answers the leader's dial-back ping. This is all that a manager serves until it is a member."""
+    """Answers the leader's reachability check. A joining manager serves nothing else until it is a member."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id

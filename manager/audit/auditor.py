@@ -40,7 +40,7 @@ _NODE_TRAFFIC: Final = (
     "/pyswarm.v1.Bootstrap/RenewExpiredCertificate",
     "/pyswarm.v1.ClusterImages/ConfirmClusterImage",
 )
-"""Methods whose writes have no record: agents' reports and renewals. Every other method's writes have one."""
+"""Methods whose writes are not audited: agents' reports and certificate renewals. All other writes are audited."""
 
 _WRITE_STREAM: Final = "/pyswarm.v1.Control/Write"
 
@@ -82,7 +82,7 @@ class Auditor:
     """Implements `manager.store.writer.WriteAuditor`. Used on the event loop."""
 
     def __init__(self, *, store: Store, logs: AuditLogs, clock: Clock, node_id: str) -> None:
-        """`node_id` is this manager's."""
+        """`node_id` is the id of this manager's node."""
         self.logs = logs
         self._store = store
         self._clock = clock
@@ -107,7 +107,7 @@ class Auditor:
         return self._payload(self._actor(current_caller(), call.method if call else ""), operations, OK)
 
     def on_write_refused(self, snapshot: Snapshot, changes: Sequence[Change], error: SwarmError) -> None:
-        """A refusal without changes is left to the gate, which has the request. A stream's never reaches the gate."""
+        """Record a refused write. Without changes, the auth interceptor records it instead, except in a stream."""
         call = current_call.get()
         if call is not None and changes:
             self.on_operation_refused(describe_write(snapshot, changes, _write_action(call.method)), error)
@@ -120,7 +120,7 @@ class Auditor:
             self.record_refusal(current_caller(), call.method, operation, error.message)
 
     def on_refused(self, caller: Caller | None, method: str, error: SwarmError, request: object) -> None:
-        """Called by the gRPC gate for each refused call."""
+        """Called by the auth interceptor for each refused call."""
         call, snapshot = current_call.get(), self._store.view
         if call is not None and call.recorded_refusal is error:
             return
@@ -140,7 +140,7 @@ class Auditor:
         if limit.is_idle:
             asyncio.get_running_loop().call_later(WINDOW_SECONDS, self._record_counts, log)
         if limit.admit(actor):
-            # A caller must not choose how much of the log a refusal takes.
+            # Leave out the additional objects, so that a caller cannot fill the log with large refusal records.
             brief = Operation(operation.action, operation.object, operation.id, operation.fields)
             log.append(self._payload(actor, [brief], REFUSED, reason=shorten(reason)))
 
@@ -174,7 +174,7 @@ class Auditor:
             return Actor(ROOT, name_of_node(snapshot, node_id), node_id=node_id)
         if not caller.node_id:
             return Actor(source=_anonymous_source(snapshot, caller))
-        # `--host` presents a certificate of the manager on which root runs it.
+        # With `--host`, root on another manager calls this one with a manager certificate.
         is_root = caller.role is Role.MANAGER and rule_of(method).local
         name = ROOT if is_root else f"node:{name_of_node(snapshot, caller.node_id)}"
         return Actor(name, _address(caller.peer), node_id=caller.node_id)

@@ -16,7 +16,7 @@ from pyswarm.common.stored_paths import path_exists
 FILE_BYTES_MAX: Final = 10_000_000
 
 READ_BYTES: Final = 64 * 1024
-"""Lines that are read and decoded at once: about a millisecond with the GIL."""
+"""How many bytes of lines are decoded at once. This holds the GIL for about a millisecond."""
 
 LINE_BYTES_MAX: Final = 2 * 1024 * 1024
 """No record is longer, because it fits a Raft entry."""
@@ -45,7 +45,7 @@ class LogFiles:
         return 0
 
     def append(self, lines: Sequence[bytes]) -> None:
-        """Raises OSError; some of the lines may have been written then, so call `recover` next."""
+        """Append lines. Raises OSError, possibly after a partial write, so call `recover` before appending again."""
         data = b"".join(lines)
         try:
             size = self.path.stat().st_size

@@ -16,10 +16,10 @@ from pyswarm.manager.audit.recorder import Recorder
 
 
 class Sensitive(NamedTuple):
-    """A method that is recorded before it answers, unless its call has written and so has a record already."""
+    """A method that returns secrets. Its call is recorded before the response, unless a write was already recorded."""
 
     action: str = ""
-    """By default, that of the method."""
+    """The action to record. By default it is derived from the method's name."""
     applies: Callable[[Any], object] = lambda _: True
     """Whether this response needs a record. A stream always does."""
     object_of: Callable[[Any], str] = lambda _: ""

@@ -1,7 +1,7 @@
 """A manager's audit logs: bounded queues in front of the files, which a thread writes.
 
 `audit` holds the replicated records. It needs no fsync per write: after a crash, Raft replays the entries since its
-last snapshot, and the records that the files have are skipped. The store calls `sync` before a snapshot replaces those
+last snapshot, and records already in the files are skipped. The store calls `sync` before a snapshot replaces those
 entries. `local` holds what only this manager knows, and `anonymous` the refusals of callers without a certificate. They
 are separate files, so that refusals never push changes out.
 
@@ -27,10 +27,10 @@ from pyswarm.proto.paths import NodePaths
 log = get_logger(__name__)
 
 QUEUE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Encoded records that may wait for the disk: those of some 80,000 calls."""
+"""The size limit for records that are waiting to be written: enough for about 80,000 calls."""
 
 WRITE_BYTES: Final = 512 * 1024
-"""Encoded records that are written at once."""
+"""How many bytes of records are written at once."""
 
 RETRY_SECONDS: Final = 1.0
 
@@ -191,9 +191,9 @@ class AuditLogs:
 
     def _log(self, name: str, *, files_max: int, is_replicated: bool) -> AuditLog:
         files = LogFiles(self._directory / f"{name}.log", files_max=files_max)
-        return AuditLog(files, is_replicated=is_replicated, prepare=self._set_earlier_logs_aside)
+        return AuditLog(files, is_replicated=is_replicated, prepare=self._archive_earlier_logs)
 
-    def _set_earlier_logs_aside(self) -> None:
+    def _archive_earlier_logs(self) -> None:
         with self._lock:
             if path_exists(self._marker):
                 return

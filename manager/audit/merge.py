@@ -49,7 +49,7 @@ def select_spans(lines: Iterable[Line], audit_filter: AuditFilter) -> list[Audit
 async def merge_copies(copies: Sequence[AsyncIterator[AuditSpan]], *, after: int) -> AsyncIterator[AuditSpan | Gap]:
     """Yield each record after this number once, in order, and a gap wherever no copy has the next one."""
     last_number, last_at = after, 0.0
-    # An empty span sorts after a record of the same number, whose time is the better end of a gap.
+    # An empty span sorts after a record with the same number, because the record's time dates a gap more precisely.
     async for _, span in merge_sorted(copies, key=lambda span: span.first + 0.5 * (span.last < span.first)):
         if span.last <= last_number:
             continue

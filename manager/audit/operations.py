@@ -62,8 +62,8 @@ _UNLISTED_FIELDS: Final = frozenset(
 )
 """Bookkeeping of stored objects, such as a stack's copy of its services."""
 
-_CONTAINERS: Final = frozenset({"spec", "task_template", "container_spec"})
-"""Left out of a field's path: `image` is clear enough."""
+_WRAPPER_FIELDS: Final = frozenset({"spec", "task_template", "container_spec"})
+"""Wrapper fields that are left out of a field's path, so that a record says just `image`."""
 
 _KIND_OF: Final[Mapping[type, str]] = {kind.record: kind.name for kind in KINDS}
 
@@ -161,7 +161,7 @@ def _changed_fields(old: Struct, new: Struct, prefix: str, unlisted: frozenset[s
         if before is after or name in unlisted or before == after:
             continue
         if isinstance(before, Struct) and type(before) is type(after):
-            yield from _changed_fields(before, after, prefix if name in _CONTAINERS else f"{prefix}{name}.")
+            yield from _changed_fields(before, after, prefix if name in _WRAPPER_FIELDS else f"{prefix}{name}.")
         elif name == "companions" and [c.name for c in before] == [c.name for c in after]:
             for old_item, new_item in zip(before, after, strict=True):
                 yield from _changed_fields(old_item, new_item, f"{prefix}{name}.{new_item.name}.")

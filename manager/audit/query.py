@@ -27,7 +27,7 @@ class LogSource(NamedTuple):
     read: Callable[[pb.ReadAuditLogRequest], AsyncGenerator[pb.ReadAuditLogResponse, None]]
 
 
-class _Sequence(NamedTuple):
+class _NumberedLog(NamedTuple):
     """One numbered log, and the managers that have a copy of it."""
 
     cursor_key: str
@@ -54,8 +54,10 @@ class AuditQuery:
 
     async def read_new(self, sources: Sequence[LogSource]) -> AsyncGenerator[pb.ListAuditRecordsResponse, None]:
         """Make one pass over what the logs hold after the cursor. Yields at least one response."""
-        sequences = [_Sequence(_REPLICATED, _REPLICATED, sources)]
-        sequences += [_Sequence(f"{source.raft_id}/{log}", log, [source]) for source in sources for log in _LOCAL_LOGS]
+        sequences = [_NumberedLog(_REPLICATED, _REPLICATED, sources)]
+        sequences += [
+            _NumberedLog(f"{source.raft_id}/{log}", log, [source]) for source in sources for log in _LOCAL_LOGS
+        ]
         size = 0
         async with AsyncExitStack() as stack:
             streams = [self._open(sequence, stack) for sequence in sequences]
@@ -80,7 +82,7 @@ class AuditQuery:
         response.cursor.update(self._cursor)
         return response
 
-    def _open(self, sequence: _Sequence, stack: AsyncExitStack) -> AsyncIterator[pb.AuditSpan | Gap]:
+    def _open(self, sequence: _NumberedLog, stack: AsyncExitStack) -> AsyncIterator[pb.AuditSpan | Gap]:
         after = self._cursor.get(sequence.cursor_key, 0)
         request = pb.ReadAuditLogRequest(log=sequence.log, after=after, filter=self._filter)
         copies = [self._spans(source, request) for source in sequence.sources]
@@ -111,7 +113,7 @@ class AuditQuery:
         )
 
 
-def _gap_warning(gap: Gap, sequence: _Sequence) -> str:
+def _gap_warning(gap: Gap, sequence: _NumberedLog) -> str:
     numbers = f"record {gap.first}" if gap.first == gap.last else f"records {gap.first} to {gap.last}"
     when = f"between {_time(gap.first_at)} and" if gap.first_at else "before"
     if sequence.log == _REPLICATED:

@@ -62,7 +62,7 @@ class Recorder:
         return None
 
     def record_refusal(self, action: str, object: str, error: SwarmError) -> None:
-        """Record that the current caller was refused, with the object that the gate's own record would lack."""
+        """Record a refusal with its object, which the auth interceptor's own record would not name."""
         self._auditor.on_operation_refused(Operation(action, object), error)
 
     async def commit(self, action: str, object: str) -> None:

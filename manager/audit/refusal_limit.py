@@ -1,4 +1,4 @@
-"""Limit how many refusals are recorded one by one (pure). The owner ends a window once a second."""
+"""Rate-limit audit records of refusals (pure). The caller calls `end_window` once a second."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 from pyswarm.common.audit_record import Actor
 
 REFUSALS_PER_WINDOW: Final = 10
-"""Recorded refusals of one caller; further ones are counted."""
+"""How many refusals of one caller are recorded individually. Further refusals are only counted."""
 
 CALLERS_PER_WINDOW: Final = 100
 """The most callers that are tracked separately. The refusals of any others are counted together."""

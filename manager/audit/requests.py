@@ -23,7 +23,7 @@ _OBJECT_FIELDS: Final = (
 
 
 def describe_request(snapshot: Snapshot, method: str, request: object) -> Operation:
-    """`request` is a message or its bytes, the first of a stream, or None if it is not known."""
+    """Describe a request. `request` is a message, its bytes, a stream's first message, or None if unknown."""
     action = action_of(method)
     message: Any = _decoded(method, request) if isinstance(request, bytes) else request
     if isinstance(message, control_pb2.WriteRequest):
@@ -47,7 +47,7 @@ def describe_request(snapshot: Snapshot, method: str, request: object) -> Operat
 
 
 def _decoded(method: str, request: bytes) -> Message | None:
-    """A manager that only forwards a call, or relays a stream, has not decoded it."""
+    """Decode a request that is still in bytes, as it is on a manager that only forwards or relays it."""
     service, _, name = method.removeprefix("/").partition("/")
     try:
         descriptor = control_pb2.DESCRIPTOR.pool.FindServiceByName(service).methods_by_name[name]

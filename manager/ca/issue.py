@@ -1,4 +1,4 @@
-"""Sign certificates with the CA's own key (pure). The request contributes its public key, the profile every name."""
+"""Sign certificates with the CA's own key (pure). The CSR supplies the public key, and the profile all names."""
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -63,7 +63,7 @@ def check_clock(client_time: float, *, now: float, expiry_seconds: float) -> Non
 
 
 def check_valid_for_client(certificate: x509.Certificate, client_time: float, *, now: float) -> None:
-    """Like `check_clock`, by a certificate's real dates: cfssl backdates by five minutes, not by an hour."""
+    """Like `check_clock`, but uses a certificate's actual dates: cfssl backdates by five minutes, not an hour."""
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
     _check_between(begin, client_time, end, now=now)
 

@@ -1,4 +1,4 @@
-"""Account for lifetimes that the cluster does not choose: an imported CA's, and those an external CA grants (pure)."""
+"""Track expiry times that the cluster does not control: of an imported CA, and of externally signed certificates."""
 
 from typing import Final
 

@@ -16,7 +16,7 @@ class Profile(Struct, frozen=True, kw_only=True):
     """A leaf's subject (O, OU, CN), subject alternative names (`hosts`), extended key usages and lifetime.
 
     An external CA takes usages and lifetime from its own configuration. It may add usages, and change the lifetime.
-    With `has_strict_expiry`, a longer lifetime is refused, because the cluster never looks up the certificate's holder.
+    With `has_strict_expiry`, a longer lifetime is refused, since its holder is never checked against the store.
     """
 
     cluster_id: str
@@ -46,7 +46,7 @@ class Profile(Struct, frozen=True, kw_only=True):
 
 
 def node_profile(identity: NodeIdentity, *, expiry_seconds: float, serves: bool = True) -> Profile:
-    """Return the profile of a node certificate or, without `serves`, of an administrator certificate."""
+    """Return the profile of a node certificate. With `serves=False`, it is a client-only administrator certificate."""
     unit = OU_OF_ROLE[identity.role]
     return Profile(
         cluster_id=identity.cluster_id,

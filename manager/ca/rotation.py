@@ -30,7 +30,7 @@ _NAMES_MAX = 5
 def start(snapshot: Snapshot, new_ca: RootCA, *, ticket_key_pem: str, force: bool, now: float) -> RootCA:
     """Return the root CA at the start of a rotation to `new_ca`, which the caller has validated.
 
-    If `new_ca` has the certificate of the CA that signs, or is about to, only that CA's key or external CAs change.
+    If `new_ca` has the same certificate as the current or the next CA, only that CA's key or external CAs change.
     `ticket_key_pem` is used if the cluster still signs image tickets with its root key.
 
     Raises:

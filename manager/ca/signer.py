@@ -26,7 +26,7 @@ SIGN_TIMEOUT_SECONDS: Final = 5.0
 CHECK_TIMEOUT_SECONDS: Final = 2.0
 
 REQUESTS_MAX: Final = 64
-"""Concurrent signing requests. In a root rotation, every node asks at once."""
+"""The limit on concurrent signing requests. In a root rotation, every node asks at once."""
 
 _PROBE: Final = node_profile(NodeIdentity("probe", Role.WORKER, "pyswarm-probe"), expiry_seconds=3600.0)
 
@@ -34,7 +34,7 @@ _PROBE: Final = node_profile(NodeIdentity("probe", Role.WORKER, "pyswarm-probe")
 class ExternalCAUnavailable(FailedPrecondition):
     """No external CA returned a usable certificate.
 
-    Not an `Unavailable`, on which callers would try the other managers in vain, and then blame those.
+    This is not an `Unavailable`, because callers would then retry on the other managers and report them as down.
     """
 
 
@@ -81,7 +81,7 @@ class Signer:
         return await self.sign(root, make_csr()[1], _PROBE)
 
     async def check(self, root: RootCA) -> list[str]:
-        """Return the problem of each external CA, "" for none. Contacts them all, but signs nothing."""
+        """Return an error message for each external CA, or "" if it works. Contacts them all, but signs nothing."""
         from pyswarm.manager.ca import cfssl_protocol
 
         async def problem_of(server: ExternalCA) -> str:

@@ -83,7 +83,7 @@ def _majority(offsets: Sequence[float]) -> float | None:
 
 
 def _learned_from_peers(readings: Readings, majority: float | None) -> float | None:
-    """Return the time that other managers vouch for, for a manager that has just started."""
+    """Return the time that a newly started manager can take from the other managers, if any."""
     if majority is not None:
         return next((peer.system for peer in readings.peers if agree(peer.system, majority)), None)
     return next((peer.cluster for peer in readings.peers if peer.cluster is not None), None)

@@ -95,7 +95,7 @@ class ClockMonitor:
         cluster = None if sample.cluster_time is None else sample.cluster_time - now
         self._peers[member] = (PeerClock(sample.system_time - now, cluster), now)
         if not self._selector.is_established:
-            # The first sample comes with a stream's greeting, so the time is right before any vote can arrive.
+            # The first sample arrives in a Raft connection's handshake, so the time is set before any vote.
             self._decide(has_quorum=False)
 
     def _decide(self, *, has_quorum: bool) -> Readings:

@@ -36,7 +36,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 class AssignedTask(Struct, frozen=True):
-    """A task with the revision that defines what to run. `in_place`: the ids of files that replace the revision's."""
+    """A task and the revision that defines what to run. `in_place` has the ids of files updated since the revision."""
 
     task: Task
     revision: Revision
@@ -46,11 +46,11 @@ class AssignedTask(Struct, frozen=True):
 class Dependency(Struct, frozen=True):
     """Something that tasks need on their node besides their assignment. It is sent once for all of them.
 
-    `held` is a secret or config; for a volume, the name of the service whose data it holds, if any, or the
-    requirement to have it; for an image or a volume job, its message. Registry logins have the image's
-    reference as their id.
+    `held` is the content: a secret or config; for a volume, the name of the service whose data it holds (if any) or a
+    `RequiredVolume`; for an image or a volume job, its serialized message. The id of registry logins is the image
+    reference.
 
-    It is sent again when its version changes. Secrets and configs have no version because they are immutable.
+    A dependency is sent again when its version changes. Secrets and configs have no version because they are immutable.
     Logins, volumes and volume jobs are compared by content.
     """
 
@@ -149,7 +149,7 @@ def assignments_of(
 
 
 def _logins_of(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask]) -> Iterator[Dependency]:
-    """Yield the stored registry logins for each image of the live tasks, and of those that follow a volume here."""
+    """Yield the stored registry logins for the images of live tasks, and of tasks that move here with a volume."""
     revisions = {assigned.revision.id: assigned.revision for assigned in tasks if assigned.task.is_live}
     has_cluster_logins = (cluster := snapshot.cluster) is not None and bool(cluster.logins)
     services_by_image: dict[str, list[Service]] = {}
@@ -209,7 +209,7 @@ def _without_stop(task: Task) -> Task:
 
 
 def _has_files(assigned: AssignedTask) -> bool:
-    """Whether an assignment depends on more than its task: its service may replace files, and they may be removed."""
+    """Whether a task uses secrets or configs, which may be replaced or removed while the task is unchanged."""
     template = assigned.revision.task_template
     container = template.container_spec
     return bool(container.secrets or container.configs or (template.companions and payload_ids_of(template)))
@@ -221,7 +221,7 @@ def _replaced_files(template: TaskSpec) -> list[SecretReference | ConfigReferenc
 
 
 def _with_files(snapshot: Snapshot, task: Task, revision: Revision) -> AssignedTask:
-    """Return the assignment with the versions of files that its service has replaced in place since."""
+    """Return a task's assignment, with the current versions of any files that were updated in place."""
     if not _replaced_files(revision.task_template):
         return AssignedTask(task, revision)
     template = effective_template(snapshot.service(revision.service_id), revision)

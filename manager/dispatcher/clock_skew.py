@@ -25,7 +25,7 @@ _UNITS: Final = (("days", 86_400.0), ("hours", 3_600.0), ("minutes", 60.0))
 
 
 class SkewTracker:
-    """`now` is monotonic time."""
+    """Tracks which nodes have the ClockSkew condition. `now` is monotonic time."""
 
     def __init__(self, stored: Iterable[str] = ()) -> None:
         """`stored`: the nodes that have the condition from an earlier leader."""

@@ -1,8 +1,8 @@
 """Decide which machine gets a node's session when more than one presents the node's certificate (pure).
 
 A copy of a disk has everything that the original has, so the only proof is that the machine which holds the session
-is still alive. A newcomer that may be another machine therefore waits until the holder is either heard again or timed
-out. The waiting is done in serving/identity_guard.py; the reasons are in docs/decisions/144-cloned-machines.md.
+is still alive. A newcomer that may be another machine therefore waits until the holder either responds or times out.
+The waiting is done in serving/identity_guard.py; the reasons are in docs/decisions/144-cloned-machines.md.
 """
 
 from dataclasses import dataclass
@@ -47,7 +47,7 @@ class SessionClaim(Struct, frozen=True):
 
 @dataclass(eq=False)
 class SessionHolder:
-    """The machine that had a node's session last. `is_gone`: it has left or timed out."""
+    """The machine that last had a node's session. `is_gone` means that it has left or timed out."""
 
     machine: Machine
     session_id: str = ""
@@ -86,7 +86,7 @@ def decide_claim(
         return Verdict.REFUSE if has_answered else Verdict.WAIT
     if is_same_instance or _is_same_machine(new, old):
         return Verdict.ADMIT
-    # A worker that has announced its restart comes back as the same instance, and has all the time it was promised.
+    # A worker that has announced a restart comes back as the same instance, and gets its full grace period.
     is_expected_back = holder.is_restarting and bool(old.instance_id and new.instance_id)
     return Verdict.ADMIT if is_overdue and not is_expected_back else Verdict.WAIT
 
@@ -101,7 +101,7 @@ def has_answered_since(holder: SessionHolder, heartbeats: int, reports: int) -> 
 
 
 def _continues_session(claim: SessionClaim, holder: SessionHolder) -> bool:
-    """A snapshot of a running machine knows the session's id too, but not what the original has sent since."""
+    """Whether the claim resumes the holder's session. A VM clone knows the session id, but has a stale count."""
     is_same_session = bool(holder.session_id) and claim.previous_session_id == holder.session_id
     return is_same_session and claim.previous_requests >= holder.heartbeats + holder.reports
 

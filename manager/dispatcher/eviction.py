@@ -16,30 +16,30 @@ FEW_SHARE: Final = 0.01
 
 MAJORITY_SHARE: Final = 0.55
 MAJORITY_NODES_MIN: Final = 3
-"""A lost zone cannot explain more than this share of silent nodes, even with only two zones."""
+"""Above this share of silent nodes (and at least this many), the loss of one zone cannot be the cause."""
 
 ZONE_HOLD_SECONDS: Final = 15.0
-"""How long after their timeout many silent nodes are held while all other nodes are on time."""
+"""How long evictions are delayed if many nodes are silent but all others are on time, as when a zone is lost."""
 
 HOLD_SECONDS_MAX: Final = 300.0
-"""How long after its timeout a node is held at most, unless evictions are stopped."""
+"""The longest delay between a node's timeout and its eviction, unless evictions are stopped altogether."""
 
 DELAY_FACTOR: Final = 10.0
-"""While heartbeats arrive late, a few silent nodes are held for this multiple of the delay. A node that has lost its
-session needs several round trips for the next, and begins again if one of them times out.
+"""While heartbeats arrive late, the eviction of a few silent nodes is delayed by this multiple of the lateness. A node
+that has lost its session needs several round trips to open a new one, and starts over if any of them times out.
 """
 
 STALLED_SECONDS_MIN: Final = 3.0
 STALL_HOLD_SECONDS_MAX: Final = 10.0
-"""If the leader's recent stalls total more than the first limit, it holds evictions that long, up to the second limit.
-Whatever starves the leader may starve the nodes too, such as a host that their virtual machines share.
+"""If the leader's recent stalls add up to more than the minimum, evictions are delayed by that total, up to the
+maximum. Whatever starves the leader may starve the nodes too, such as a host that their virtual machines share.
 """
 
 MANAGER_HOLD_SECONDS: Final = 15.0
 """The minimum hold for a manager that is still in Raft contact: its containers run, and only its agent is silent."""
 
 LINGER_SECONDS: Final = 5.0
-"""How long a hold outlasts its cause. The first nodes that return end it, and the others may be reconnecting too."""
+"""How long an eviction delay continues after its cause is gone: when the first nodes return, others may be about to."""
 
 EVICTIONS_PER_SECOND: Final = 5
 """The same for all cluster sizes, because the managers' capacity to replace tasks does not grow with them."""
@@ -60,7 +60,7 @@ class HeartbeatHealth:
 
 @dataclass(frozen=True)
 class Hold:
-    """How long after its timeout a node is marked DOWN, and why not at once. Infinite while evictions are stopped."""
+    """A delay of evictions: the time from a node's timeout until it is marked DOWN (maybe infinite), and the reason."""
 
     seconds: float = 0.0
     reason: str = ""

@@ -19,7 +19,7 @@ SOURCES_MAX: Final = 3
 class _Member:
     node_id: str
     serves: bool
-    has_it: bool = False
+    has_image: bool = False
     is_gone: bool = False
     readers: int = 0
     parent: "_Member | None" = None
@@ -28,7 +28,7 @@ class _Member:
 
 
 class SourceTree:
-    """The distribution tree of one image on one architecture. `serves`: whether a node lets its peers read."""
+    """The distribution tree of one image on one architecture. `serves` says whether a node shares images with peers."""
 
     def __init__(self) -> None:
         self._members: dict[str, _Member] = {}
@@ -47,8 +47,8 @@ class SourceTree:
     def add_holder(self, node_id: str, *, serves: bool) -> None:
         """Note that a node has the image."""
         member = self._members.get(node_id) or self._members.setdefault(node_id, _Member(node_id, serves))
-        if not member.has_it:
-            member.has_it, member.earlier = True, ()
+        if not member.has_image:
+            member.has_image, member.earlier = True, ()
             self._attach(member, None)
             self._free_fetchers.pop(node_id, None)
             if member.serves:
@@ -58,7 +58,7 @@ class SourceTree:
     def assign_sources(self, node_id: str, *, serves: bool) -> tuple[str, ...]:
         """Return the peers to fetch the image from, in order. A later call replaces peers that are gone."""
         member = self._members.get(node_id)
-        if member is None or member.has_it:
+        if member is None or member.has_image:
             self.leave(node_id)
             member = self._members[node_id] = _Member(node_id, serves)
             parent = next(iter(self._free_holders.values() or self._free_fetchers.values()), None)
@@ -93,7 +93,7 @@ class SourceTree:
     def _update_availability(self, member: _Member) -> None:
         if member.is_gone:
             return
-        free = self._free_holders if member.has_it else self._free_fetchers
+        free = self._free_holders if member.has_image else self._free_fetchers
         if member.serves and member.readers < SERVED_AT_ONCE:
             free[member.node_id] = member
         else:

@@ -4,8 +4,8 @@ The timeouts and their reasons are in `common/heartbeat_timing.py`, which agents
 shorten the timeout: a killed agent also closes its connection, and its supervisor restarts it, with its tasks, within
 the grace period.
 
-The grace period adapts. A node whose heartbeats have been late gets that much more time, and each node is held to the
-heartbeat period that it was last sent.
+The grace period adapts. A node whose heartbeats have been late gets that much more time, and each node's deadline uses
+the heartbeat period that it was last sent.
 
 A node that has timed out keeps its session until it is forgotten. eviction.py decides when, from what this table
 observes of all nodes: how many are silent, and how late the heartbeats of the others arrive.
@@ -40,8 +40,8 @@ LATENESS_MARGIN = 4.0
 LATE_NODES_MIN = 3
 LATE_SHARE_MIN = 0.01
 LATE_WINDOW_SECONDS = 30.0
-"""The managers count as slow while that many nodes, and that share of all, were late within this window. Fewer may have
-problems of their own.
+"""The managers count as slow if both minimums, in number and in share of nodes, were late within this window. If fewer
+nodes are late, the cause may be on those nodes.
 """
 
 
@@ -111,7 +111,7 @@ class Liveness:
         for node_id in after_outage:
             self._nodes[node_id].away_until = opened_by + OUTAGE_RECONNECT_SECONDS
         for node_id in new_ids:
-            # Only now is their number known, and with it the period that the previous leader sent them.
+            # The period depends on the node count, so it is set after all nodes have been added.
             self._nodes[node_id].period = self.period_seconds
             self._schedule_check(node_id)
 
@@ -198,7 +198,7 @@ class Liveness:
         period_before = self.period_seconds
         self._delay_seconds = heapq.nlargest(min_nodes, worst.values())[-1] if len(worst) >= min_nodes else 0.0
         if (period := self.period_seconds) > period_before:
-            # A response that is being prepared will carry the longer period, to a node that was counted before.
+            # A response in flight may carry the longer period to a node whose heartbeat was already counted.
             for state in self._nodes.values():
                 state.period = max(state.period, period)
 

@@ -1,6 +1,6 @@
 """Detect that tasks are being placed on many nodes for a long time, so that sessions batch more (pure).
 
-A message costs the managers and the agent more than a task in it. While a large cluster fills up, each message would
+The fixed cost of a message is higher than that of a task inside it. While a large cluster fills up, each message would
 carry one task, and the CPU time for those messages would slow the placement itself. A leaky bucket counts the messages
 that assign new tasks, and the interval between a node's messages grows with its level.
 """
@@ -8,13 +8,13 @@ that assign new tasks, and the interval between a node's messages grows with its
 from typing import Final
 
 MESSAGES_PER_SECOND: Final = 500
-"""Messages with new tasks, across all sessions, that cause no pressure however long they go on."""
+"""The rate of messages with new tasks, across all sessions, that can be sustained without longer intervals."""
 
 FACTOR_MAX: Final = 4.0
 
 
 class PlacementPressure:
-    """Times are seconds on a monotonic clock."""
+    """A leaky bucket of messages that assign new tasks. Times are seconds on a monotonic clock."""
 
     def __init__(self) -> None:
         self._empty_at = float("-inf")

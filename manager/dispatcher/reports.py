@@ -39,26 +39,26 @@ class Report(Struct, frozen=True):
 
 def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
     """Return the changes that the reports justify. For each task, the last report with the highest state wins."""
-    furthest: dict[str, Report] = {}
+    latest: dict[str, Report] = {}
     for report in reports:
         task = snapshot.task(report.task_id)
         if task is None or task.node_id != report.node_id:
             continue
-        previous = furthest.get(report.task_id)
+        previous = latest.get(report.task_id)
         if previous is None or report.status.state >= previous.status.state:
-            furthest[report.task_id] = report
+            latest[report.task_id] = report
     changes = []
-    for task_id in sorted(furthest):
+    for task_id in sorted(latest):
         task = snapshot.task(task_id)
         assert task is not None
         # The manager sets the start time, and it stays after the task has ended.
-        status = replace(_truncated(furthest[task_id].status), running_at=task.status.running_at)
+        status = replace(_truncated(latest[task_id].status), running_at=task.status.running_at)
         if status.is_shut and not (status.state is TaskState.RUNNING and knows_networks(snapshot)):
             status = replace(status, is_shut=False)
         if status.node_condition:
             # A failure is blamed on the node only if the task never ran. Otherwise its restart policy decides.
-            is_excused = status.state.is_failure and not status.running_at
-            is_kept = is_excused and can_store(snapshot, "TaskStatus.node_condition")
+            failed_before_start = status.state.is_failure and not status.running_at
+            is_kept = failed_before_start and can_store(snapshot, "TaskStatus.node_condition")
             status = replace(status, node_condition=status.node_condition[:ID_MAX] if is_kept else "")
         if status.host_ports:
             status = replace(status, host_ports=_valid_host_ports(snapshot, task, status.host_ports))

@@ -57,7 +57,7 @@ def _needs(service: Service) -> tuple[object, ...]:
 
 
 def _homes_on(snapshot: Snapshot, node: Node) -> Iterator[VolumeHome]:
-    """Include the volumes of removed nodes that this node's labels claim, because a label may be a mistake."""
+    """Yield the volume locations on a node, and on removed nodes that its labels claim (a label may be wrong)."""
     yield from snapshot.found_by(VolumeHome, "node", node.id)
     for label in node.spec.labels:
         if label.startswith(VOLUMES_OF_LABEL) and snapshot.node(id := label.removeprefix(VOLUMES_OF_LABEL)) is None:

@@ -1,7 +1,7 @@
-"""Resume a session: leave out of the complete set what the agent already holds (pure).
+"""Resume a session: omit the assignments that the agent already has (pure).
 
 Every item is sent with a digest of its content, and an agent that reconnects returns the digests. The leader needs no
-history to compare them, so a resumed session is exact under any leader, also one that was restored from a backup.
+history to compare them, so a resumed session is correct under any leader, even one that was restored from a backup.
 Networks and the mesh are compared in sent_networks.py.
 """
 
@@ -45,7 +45,7 @@ def stored_statuses(tasks: Iterable[AssignedTask]) -> tuple[int, ...]:
 
 
 def _task_digest(assigned: AssignedTask) -> int:
-    """Only whether the status is terminal matters: an agent ignores a new task that has already ended."""
+    """Hash an assignment. Of the status, it covers only whether the task has ended, since agents skip such tasks."""
     task, revision = assigned.task, assigned.revision
     decided = replace(task, version=0, updated_at=0.0, status=_NO_STATUS)
     return digest_of((decided, task.state.is_terminal, revision.task_template, revision.ports, revision.service_name))

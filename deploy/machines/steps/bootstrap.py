@@ -1,4 +1,4 @@
-"""Install the package on machines and make them nodes, through their shells. Cloud machines do this by themselves."""
+"""Install the package on machines and join them to the cluster. Cloud machines do this by themselves at boot."""
 
 from collections.abc import Sequence
 

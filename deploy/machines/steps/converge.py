@@ -83,7 +83,7 @@ def _apply(
 
 
 def _check_registry_support(record: DeploymentRecord) -> None:
-    """A package at a URL is only checked on the machines, by scripts/registries.sh."""
+    """Raise if the package is too old for --registry. For a package URL, scripts/registries.sh checks this instead."""
     artefact = record.desired.artefact
     if artefact and registries_of(record.options) and lacks_module(artefact, "pyswarm.deploy.boot.registries"):
         raise DeployError(

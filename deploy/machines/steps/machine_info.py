@@ -37,7 +37,7 @@ class MachineInfo:
 
 
 def parse_machine_info(output: str) -> MachineInfo:
-    """Lines printed by the user's login scripts are ignored."""
+    """Parse `key=value` lines. Lines printed by the user's login scripts are ignored."""
     fields = {key: value.strip() for key, _, value in (line.partition("=") for line in output.splitlines())}
     try:
         node = json.loads(fields.get("node", '{"cluster_id": "", "role": ""}'))

@@ -18,19 +18,19 @@ _LOGS_MAX = 2
 _LOG_LINES = 20
 
 Pending = Mapping[str, str]
-"""What is still being waited for, usually a machine's id, and why."""
+"""Maps each thing that is not ready yet, usually a machine's id, to the reason."""
 
 
 def wait_until(deployment: Deployment, get_pending: Callable[[], Pending]) -> None:
     interaction = deployment.interaction
-    fewest: int | None = None
+    min_pending: int | None = None
     progressed_at = reported_at = checked_at = interaction.now()
     pause = _FIRST_PAUSE_SECONDS
     while pending := get_pending():
         now = interaction.now()
         # Not every change is progress: machines that fail and are replaced would keep this loop running forever.
-        if fewest is None or len(pending) < fewest:
-            fewest, progressed_at = len(pending), now
+        if min_pending is None or len(pending) < min_pending:
+            min_pending, progressed_at = len(pending), now
         if now - progressed_at >= interaction.timeout_seconds:
             raise _timeout_error(deployment, pending)
         if now - reported_at >= _REPORT_INTERVAL_SECONDS:

@@ -24,7 +24,7 @@ from pyswarm.proto.errors import Unreachable
 def upgrade(
     deployment: Deployment, artefact: Artefact | None, *, workers_at_once: int = 1, is_dry_run: bool = False
 ) -> ClusterState | None:
-    """Without an artefact, as in a lab, the daemons are restarted from their current installation."""
+    """Upgrade all machines. Without an artefact, as in a lab, only restart the daemons that are installed."""
     before, report = deployment.record, deployment.report
     desired = replace(before.desired, artefact=artefact)
     warnings = deployment.provider.check(desired)

@@ -1,11 +1,11 @@
 """Write the Windows archive.
 
-python -m pyswarm.deploy.package.windows.archive [DIRECTORY]      only this archive, in dist/ by default
+python -m pyswarm.deploy.package.windows.archive [DIRECTORY]      build only this archive, in dist/ by default
 
 pyswarm-agent/
     pyswarm-agent.cmd        the command
     acceptance.ps1           checks an installation on a real machine
-    licenses/                of Python and every library
+    licenses/                the licenses of Python and every library
     python/                  python.exe, the standard library, and Lib/site-packages with pyswarm and its libraries
 """
 

@@ -74,7 +74,7 @@ async def _add_cluster(node: Node, swarm: Json) -> list[str]:
 
 
 async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerator[Json, None]:
-    """Yield Docker's events of scope swarm from `since` (0: now) on, whenever the node is a manager.
+    """Yield Docker's events of scope swarm starting at `since` (0 means now), while the node is a manager.
 
     Ends by itself only if `until` is in the past; otherwise the caller must close it.
     """

@@ -69,7 +69,7 @@ async def _chunks(request: Request, source: _Source, options: LogOptions) -> Asy
         return aiter(calls[0])
 
     yield b""
-    missing: dict[str, None] = {}
+    failure_notes: dict[str, None] = {}
     try:
         messages: AsyncIterator[LogMessage]
         if options.follow:
@@ -78,15 +78,15 @@ async def _chunks(request: Request, source: _Source, options: LogOptions) -> Asy
             messages = open_stream(options) if source.task_id else in_timestamp_order(open_stream(options))
         async for message in messages:
             if message.note:
-                missing[message.note] = None
+                failure_notes[message.note] = None
             elif lines := _lines(request, source, message):
                 yield lines
     finally:
         for call in calls:
             call.cancel()
-    if missing and not options.follow:
+    if failure_notes and not options.follow:
         warning = "warning: incomplete log stream. some logs could not be retrieved for the following reasons"
-        raise Unavailable(f"{warning}: {', '.join(missing)}")
+        raise Unavailable(f"{warning}: {', '.join(failure_notes)}")
 
 
 def _lines(request: Request, source: _Source, message: LogMessage) -> bytes:

@@ -64,7 +64,10 @@ async def _find_node(request: Request) -> Node:
 
 
 async def _responses(request: Request, nodes: Sequence[Node]) -> list[Json]:
-    """Nodes trust different roots only during a root rotation. Workers get no reports, and show their own roots."""
+    """Return the nodes' JSON. Their `TLSInfo` differs only during a root rotation.
+
+    A worker does not receive the other nodes' trust reports, so it shows its own roots for all of them.
+    """
     if not any(node.trust for node in nodes):
         info = tls_info(read_certificates(request.node.paths.certificates).root.decode())
         return [node_response(node, info) for node in nodes]

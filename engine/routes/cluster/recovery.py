@@ -1,7 +1,7 @@
 """`POST /swarm/init` with `ForceNewCluster` on a member: this manager becomes the only one, and keeps the state.
 
-Every field is checked before anything changes, except against the stored settings, which cannot be read without a
-quorum. The settings are written once the manager leads again, as in dockerd.
+All fields are validated before anything changes. Checks against the stored settings come later, because reading them
+needs a quorum. As in dockerd, the new settings are written once this manager is the leader again.
 """
 
 from typing import Any, Final
@@ -82,7 +82,9 @@ async def _has_quorum_with_others(node: Node) -> bool:
 
 
 async def _apply_settings(node: Node, node_id: str, body: RecordingObject) -> None:
-    """The writes specify no version: the new leader is still updating both objects, though not their specs."""
+    """Apply the request's settings. The updates skip the version check, because the new leader is still changing other
+    fields of the cluster and the node.
+    """
     async with manager(node) as control:
         stored = from_message(await control.GetCluster(_WITHOUT_TOKENS), objects.Cluster).spec
         if ignored := ignored_in_recovery(body, stored):

@@ -162,7 +162,7 @@ async def _write(
     except InvalidArgument as error:
         if error.reason != Reason.UNKNOWN_FIELD:
             raise
-    # The leader runs the first release, and has written nothing.
+    # The leader runs the first release, which does not know `as_sent`. It has written nothing, so retry without it.
     rpc_request.ClearField("as_sent")
     return await call(rpc_request)
 
@@ -191,7 +191,7 @@ async def _pin_image(request: Request, spec: ServiceSpec, stored: ServiceSpec | 
 
 
 async def _manager_warnings(request: Request, spec: ServiceSpec) -> list[str]:
-    """Return no warnings on an error: either the managers are older, or the following write fails and reports it."""
+    """Fetch the managers' warnings. Errors are ignored: the managers are too old, or the write will fail too."""
     has_ports = spec.endpoint_spec.ports or spec.endpoint_spec.routes
     if not (mounts_of(spec.task_template) or spec.mode.is_per_node or has_ports):
         return []
@@ -245,7 +245,7 @@ def _networks(listing: pb.ListServicesResponse) -> dict[str, Network]:
 
 @asynccontextmanager
 async def docker_port_conflict(node: Node, spec: ServiceSpec, service_id: str = "") -> AsyncIterator[None]:
-    """Wrap the write of `spec`. The managers' error lacks the other service's id and publish mode."""
+    """Reword a port conflict as Docker does. That message also needs the other service's id and publish mode."""
     try:
         yield
     except AlreadyExists as error:

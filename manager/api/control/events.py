@@ -32,11 +32,11 @@ async def stream_events(store: Store, request: pb.EventsRequest, clock: Clock) -
     kinds = set(request.kinds) or set(KINDS)
     rights = caller_rights()
     filter_commit = commit_filter(rights)
-    ends_now = 0 < request.until <= clock.now()
-    history_start, subscription = _follow(store, from_the_past=request.since > 0 or ends_now)
+    is_past = 0 < request.until <= clock.now()
+    history_start, subscription = _follow(store, with_history=request.since > 0 or is_past)
     with subscription:
         yield pb.ClusterEvent(at=history_start)
-        while not ends_now or subscription.waiting:
+        while not is_past or subscription.waiting:
             commit = await anext(subscription)
             await asyncio.sleep(0)  # yield to the loop: thousands of commits may all be filtered out
             for message in _messages(filter_commit(commit), kinds, rights):
@@ -44,9 +44,9 @@ async def stream_events(store: Store, request: pb.EventsRequest, clock: Clock) -
                     yield message
 
 
-def _follow(store: Store, *, from_the_past: bool) -> tuple[float, Subscription]:
+def _follow(store: Store, *, with_history: bool) -> tuple[float, Subscription]:
     """Return the start time of the history, and a subscription from then or from now on."""
-    while from_the_past and (commits := store.history()):
+    while with_history and (commits := store.history()):
         oldest = min((at for event in commits[0].events if (at := event.object.updated_at)), default=0.0)
         try:
             return oldest, store.watch_after(commits[0].version - 1, limit=QUEUE_LIMIT)

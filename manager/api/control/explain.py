@@ -53,7 +53,7 @@ def explain(
 def _explain(
     snapshot: Snapshot, name: str, commits: Commits, rights: Rights, autoscale_status: AutoscaleStatusOf
 ) -> Explanation:
-    """Look the name up in the caller's view. Where a task fits depends on all stacks in the `snapshot`."""
+    """Look the name up in the caller's view, but explain with the full `snapshot`: placement depends on all stacks."""
     view = view_of(snapshot, rights)
     service = view.service(name) or view.service_by_name(name)
     if service is not None:

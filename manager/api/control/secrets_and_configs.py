@@ -59,7 +59,7 @@ async def off_loop_for_templates(template_drivers: Iterable[str], validate: Call
 
 
 def create_decision(spec: SecretSpec | ConfigSpec, new_id: Callable[[], str], rights: Rights) -> Decide:
-    """Return the decision function for a creation. Unary and streamed writes share it, and the four below."""
+    """Return the decision function for a create. Like the next four, it serves both unary and streamed writes."""
 
     def decide(snapshot: Snapshot) -> Plan:
         check_request(rights, snapshot, (spec,))

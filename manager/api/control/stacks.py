@@ -131,7 +131,7 @@ class StackMethods:
 
 
 def _if_visible(snapshot: Snapshot, stack: str) -> Snapshot:
-    """Return an empty snapshot for a stack outside the caller's scope, which is then not found like any other."""
+    """Return an empty snapshot if the stack is outside the caller's scope, so that it is reported as not found."""
     return snapshot if caller_rights().has_stack(stack) else Snapshot()
 
 

@@ -1,8 +1,8 @@
 """Control.Write: many writes on one stream, committed in batches.
 
 A request's writes are decided in order (store/gather.py) and committed in as few Raft entries as possible, which makes
-a streamed write much cheaper than a call. A write that is rejected or conflicts is decided again alone, exactly as its
-unary method would.
+a streamed write much cheaper than a call. A write that is rejected or conflicts is decided again on its own, exactly as
+in its unary method.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence

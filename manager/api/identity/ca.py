@@ -85,7 +85,7 @@ class _Issuer:
         return cluster
 
     async def _certify_node(self, csr_pem: str, node_id: str, role: Role) -> x509.Certificate:
-        """Sign a node certificate, and record its end if an external CA made it outlast the configured expiry."""
+        """Sign a node certificate. If an external CA made it valid for longer than configured, record its expiry."""
         self._check_time()
         cluster = self._cluster()
         identity = NodeIdentity(node_id, role, cluster.id)
@@ -213,7 +213,7 @@ class LocalCAServicer(_Issuer, ca_pb2_grpc.LocalCAServicer):
     """Issues certificates to this host's administrator, for calling another manager (`pyswarm --host`)."""
 
     def __init__(self, *, node_id: str, **kwargs: Any) -> None:
-        """`node_id` is this manager's."""
+        """`node_id` is the id of this manager's node."""
         super().__init__(**kwargs)
         self._node_id = node_id
 

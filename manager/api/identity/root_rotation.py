@@ -32,7 +32,7 @@ from pyswarm.proto.v1 import root_rotation_pb2_grpc, types_pb2
 
 log = get_logger(__name__)
 
-WAITS_MAX: Final = 100
+WAITS_MAX: Final = 100  # the most nodes that a status lists as holding up the rotation
 
 
 class RootRotationsServicer(root_rotation_pb2_grpc.RootRotationsServicer):

@@ -1,4 +1,4 @@
-"""The UserBootstrap service: certify a user's key, after registering it if an invitation comes with it.
+"""The UserBootstrap service: issue a certificate for a user's key. With an invitation, register the key first.
 
 A request needs no nonce. Its signature proves possession of the key, and whoever replays it gets a certificate that is
 useless without that key.

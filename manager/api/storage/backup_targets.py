@@ -16,7 +16,7 @@ from pyswarm.proto.v1 import backup_targets_pb2 as pb
 from pyswarm.proto.v1 import backup_targets_pb2_grpc
 
 CHECK_TIMEOUT_SECONDS: Final = 60.0
-"""restic retries an unreachable store for up to 15 minutes."""
+"""Without this timeout, restic would retry an unreachable store for up to 15 minutes."""
 
 
 class BackupTargetsServicer:

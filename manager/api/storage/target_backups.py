@@ -141,7 +141,8 @@ class TargetBackupsServicer:
             for backup in backups:
                 await self._recorder.record(action, shorten(_audited_name(reader, backup)))
                 await reader.set_protection(backup, is_protected=is_protected)
-        # A backup that has begun meanwhile may have missed the markers. If it has also ended, the listing shows that.
+        # A backup that started meanwhile may have missed the protection markers. Check that none is running; if one has
+        # already finished, `confirm_protection` sees its effect.
         await self._consensus.read_barrier()
         contents.check_protectable(self._store.view, target, volumes)
         backups = [await reader.confirm_protection(backup, is_protected=is_protected) for backup in backups]
@@ -175,7 +176,7 @@ class TargetBackupsServicer:
 
     @contextmanager
     def _recording_refusals(self, action: str, selector: pb.BackupSelector) -> Iterator[None]:
-        """For a user who is limited to stacks, another stack's volume is not found."""
+        """Audit refusals. NotFound counts as a refusal for a scoped user, who gets it for other stacks' volumes."""
         try:
             yield
         except (PermissionDenied, NotFound) as error:

@@ -42,14 +42,15 @@ MESH: Final = ""
 
 
 class Contribution(Struct, frozen=True):
-    """The node subscribes to `topics`: network ids, and the mesh. With a `peer`, it is also announced to other
-    subscribers.
+    """One object's part of the network views.
+
+    Its node subscribes to `topics` (network ids, and the mesh). With a `peer`, the node is announced to the others.
 
     `endpoints` are by network id; `served` are the ports for which the mesh may send it connections. Only a task has a
     `service_id`.
 
-    Only a task with task aliases has a `slot`. While it waits, `waiting_endpoints` replace its `endpoints` for as long
-    as another task occupies that slot (slot_names.py).
+    Only a task with task aliases has a `slot`. While such a task waits to start and another task occupies its slot,
+    `waiting_endpoints` are used instead of `endpoints` (slot_names.py).
 
     A task on Docker Engine has an `engine_node` instead of a `peer`. It serves ports in the mesh, so its stop waits for
     the mesh's subscribers, but its node subscribes to nothing.

@@ -66,10 +66,10 @@ def _address(text: str) -> str:
         return ""
     if isinstance(address, IPv6Address):
         # A zone is free text, and names an interface of the reporting node.
-        is_foreign = bool(address.scope_id or address.ipv4_mapped or address.is_link_local)
+        is_unusable = bool(address.scope_id or address.ipv4_mapped or address.is_link_local)
     else:
-        is_foreign = address.is_reserved  # class E stands for nodes inside the tunnels
-    return "" if is_foreign or address.is_multicast or address.is_unspecified else str(address)
+        is_unusable = address.is_reserved  # class E addresses identify nodes inside the tunnels
+    return "" if is_unusable or address.is_multicast or address.is_unspecified else str(address)
 
 
 def _routed(text: str) -> str:

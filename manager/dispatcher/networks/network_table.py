@@ -38,7 +38,7 @@ class StoppingTask(Struct, frozen=True):
 
 
 @dataclass
-class _Touched:
+class _AffectedIds:
     """The ids of the objects to check."""
 
     networks: set[str] = field(default_factory=set)
@@ -63,7 +63,7 @@ class NetworkTable:
         """Return the nodes that a stopping task of this service waits for. It does not wait for lost nodes."""
         callers = self.topics.callers((id for id in topic_ids if id != PROXY_NETWORK_ID), service_id)
         if PROXY_NETWORK_ID in topic_ids and (proxy := self.snapshot.service_by_name(PROXY_NAME)) is not None:
-            # No other task may open a connection there.
+            # Only the proxy can open connections on that network.
             callers.update(task.node_id for task in self.snapshot.tasks_of_service(proxy.id) if is_placed(task))
         return callers - self._lost
 
@@ -94,18 +94,18 @@ class NetworkTable:
     def follow(self, events: Iterable[Event], snapshot: Snapshot) -> list[StoppingTask]:
         """Apply the commit that produced `snapshot`. Return the tasks that were serving and that it stops."""
         previous, self.snapshot = self.snapshot, snapshot
-        touched = self._touched_by(events)
-        for network_id in sorted(touched.networks):
+        affected = self._affected_by(events)
+        for network_id in sorted(affected.networks):
             if (network := snapshot.find(Network, network_id)) is not None:
                 self.topics.open(network_id, settings_of(network))
-        for node_id in sorted(touched.nodes):
+        for node_id in sorted(affected.nodes):
             self._sync_node(previous, node_id)
-        for service_id in sorted(touched.services):
+        for service_id in sorted(affected.services):
             self._sync_service(previous, service_id)
-        for attachment_id in sorted(touched.attachments):
+        for attachment_id in sorted(affected.attachments):
             self.topics.swap(of_attachment(previous, attachment_id), of_attachment(snapshot, attachment_id))
-        stops = [stop for task_id in sorted(touched.tasks) if (stop := self._sync_task(previous, task_id))]
-        for network_id in sorted(touched.networks):
+        stops = [stop for task_id in sorted(affected.tasks) if (stop := self._sync_task(previous, task_id))]
+        for network_id in sorted(affected.networks):
             if snapshot.find(Network, network_id) is None:
                 self.topics.close(network_id)
         return stops
@@ -113,9 +113,9 @@ class NetworkTable:
     def replay(
         self, commits: Sequence[tuple[Sequence[Event], Snapshot]], snapshot: Snapshot
     ) -> Iterator[StoppingTask | None]:
-        """Load `snapshot` as `fill` does, by way of the commits that led to it: each one's events and result.
+        """Load `snapshot` as `fill` does, but by replaying the `commits` (events and result) that led to it.
 
-        A node that another leader has brought to one of these commits can then be sent the changes since.
+        A node that the previous leader updated to one of these commits then needs only the later changes.
         """
         stopping: set[str] = set()
         for stop in self.fill(commits[0][1] if commits else snapshot):
@@ -132,54 +132,54 @@ class NetworkTable:
 
     # -- the objects that an event affects
 
-    def _touched_by(self, events: Iterable[Event]) -> _Touched:
-        touched = _Touched()
+    def _affected_by(self, events: Iterable[Event]) -> _AffectedIds:
+        affected = _AffectedIds()
         tasks: list[Event] = []
         for event in events:
             if event.kind == "task":
                 tasks.append(event)
             else:
-                self._touch(touched, event)
+                self._add_affected(affected, event)
         # Runs after this commit's revisions were counted. If one was deleted, its service may no longer be networked.
-        if self._networked_services or touched.services:
+        if self._networked_services or affected.services:
             named = self._slot_names.task_ids
             for event in tasks:
                 task = event.object
                 assert isinstance(task, Task)
-                is_networked = task.service_id in self._networked_services or task.service_id in touched.services
+                is_networked = task.service_id in self._networked_services or task.service_id in affected.services
                 if is_networked and (_affects_views(event) or task.id in named):
-                    touched.tasks.add(task.id)
-        return touched
+                    affected.tasks.add(task.id)
+        return affected
 
-    def _touch(self, touched: _Touched, event: Event) -> None:
+    def _add_affected(self, affected: _AffectedIds, event: Event) -> None:
         snapshot, changed = self.snapshot, event.object
         old, new = (changed, None) if event.action == "delete" else (event.old, changed)
         if isinstance(changed, Service):
-            touched.services.add(changed.id)
+            affected.services.add(changed.id)
         elif isinstance(changed, Attachment):
-            touched.attachments.add(changed.id)
+            affected.attachments.add(changed.id)
         elif isinstance(changed, Revision):
             self._count_revision(new, 1)
             self._count_revision(old, -1)
             if _is_networked(old) or _is_networked(new):
-                touched.services.add(changed.service_id)
-                touched.tasks.update(self._tasks_of(changed))
+                affected.services.add(changed.service_id)
+                affected.tasks.update(self._tasks_of(changed))
         elif isinstance(changed, Node):
-            touched.nodes.add(changed.id)
+            affected.nodes.add(changed.id)
             if _node_view_fields(old) != _node_view_fields(new):
-                touched.attachments.update(snapshot.ids_by(Attachment, "node", changed.id))
+                affected.attachments.update(snapshot.ids_by(Attachment, "node", changed.id))
                 if self._networked_services:
                     tasks = snapshot.tasks_of_node(changed.id)
-                    touched.tasks.update(task.id for task in tasks if task.service_id in self._networked_services)
+                    affected.tasks.update(task.id for task in tasks if task.service_id in self._networked_services)
         elif isinstance(changed, Network):
             if not (isinstance(old, Network) and new is not None and settings_of(old) == settings_of(changed)):
-                touched.networks.add(changed.id)
-                touched.services.update(snapshot.ids_by(Service, "network", changed.id))
-                touched.attachments.update(snapshot.ids_by(Attachment, "network", changed.id))
+                affected.networks.add(changed.id)
+                affected.services.update(snapshot.ids_by(Service, "network", changed.id))
+                affected.attachments.update(snapshot.ids_by(Attachment, "network", changed.id))
                 revisions = snapshot.found_by(Revision, "network", changed.id)
-                touched.tasks.update(chain.from_iterable(map(self._tasks_of, revisions)))
+                affected.tasks.update(chain.from_iterable(map(self._tasks_of, revisions)))
         elif isinstance(changed, Cluster) and changes_data_path_roles(event):
-            touched.nodes.update(node.id for node in snapshot.nodes())
+            affected.nodes.update(node.id for node in snapshot.nodes())
 
     def _tasks_of(self, revision: Revision) -> list[str]:
         tasks = self.snapshot.tasks_of_service(revision.service_id)

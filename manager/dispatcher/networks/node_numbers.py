@@ -11,7 +11,7 @@ from typing import Final
 from pyswarm.manager.store.snapshot import Snapshot
 
 NUMBER_MAX: Final = 16_382
-"""The mesh marks connections with a node's number, and leaves the other bits of the mark to others."""
+"""The limit comes from the bits of the connection mark in which the mesh stores a node's number."""
 
 
 class NodeNumbers:

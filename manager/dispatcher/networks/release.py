@@ -1,9 +1,9 @@
 """Connection draining: delay a task's stop until no node sends it new connections (pure: the caller passes the time).
 
-The task is removed from the views first. Each node that may call it, including the task's own, owes a receipt.
-The task is released with the last receipt, or at its deadline (`common/heartbeat_timing.py`). A node whose session has
-ended owes nothing. A node that has not yet had a session with this leader does owe one, because it still acts on what
-the previous leader sent.
+The task is removed from the views first. Each node that may call it, including the task's own, must confirm
+that with a receipt. Until then the stop is held back (a *hold*), at most until a deadline
+(`common/heartbeat_timing.py`). A node whose session has ended is not waited for. A node that has not yet had a session
+with this leader is waited for, because it still acts on what the previous leader sent.
 
 Holds are numbered, and a message brings a node fully up to date. So a node's receipts are one watermark: the number of
 the last hold that it has confirmed. A receipt costs the same however many holds it confirms.
@@ -16,12 +16,12 @@ from operator import attrgetter
 from typing import Final
 
 REQUESTS_KEPT_MAX: Final = 64
-"""Unanswered requests for receipts, per node. The receipt for an older one is ignored, which only delays a release."""
+"""How many unanswered receipt requests are kept per node. Receipts for older ones are ignored, which delays a stop."""
 
 
 @dataclass(eq=False)
 class Hold:
-    """Tasks that wait for the receipts of the same nodes. `tasks` are pairs of a node's id and a task's."""
+    """Tasks that wait for the receipts of the same nodes. `tasks` are (node id, task id) pairs."""
 
     number: int
     tasks: tuple[tuple[str, str], ...]
@@ -77,7 +77,7 @@ class Releases:
     # -- sessions
 
     def opened(self, node_id: str, session_id: str) -> None:
-        """Record a new session. Its message numbers restart, so the receipts that the node owes are requested again."""
+        """Record a new session. Its message numbers restart, so its outstanding receipts are requested again."""
         self._sessions[node_id] = session_id
         self._disconnected.discard(node_id)
         if requests := self._requests.pop(node_id, None):

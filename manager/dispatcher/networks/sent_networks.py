@@ -15,9 +15,9 @@ from pyswarm.proto.model.network_views import LocalNodeInfo
 
 
 class PendingUpdate(Struct, frozen=True):
-    """`place` and `chunks` are sent before the tasks; `withdrawn` (by kind and id) is sent after them.
+    """A network update. `place` (the node's data path role) and `chunks` precede the tasks; `withdrawn` follows them.
 
-    `digests` identify the content of each topic after its chunks, by `item_key`.
+    `digests` identify the content of each topic after its chunks are applied, by `item_key`.
     """
 
     place: LocalNodeInfo | None = None
@@ -49,7 +49,7 @@ class SentNetworks:
             for key, digest in (held or {}).items()
             if key == item_key(_kind(id := key.partition("/")[2]), id)
         }
-        """By topic, until the first update."""
+        """The digests from earlier sessions, by topic id. Cleared by the first update."""
 
     @property
     def knows_networks(self) -> bool:

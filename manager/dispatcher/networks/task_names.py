@@ -70,7 +70,7 @@ def _differs_by_task(alias: str) -> bool:
 
 
 def _expanded(templates: list[str], values: Mapping[str, str]) -> tuple[str, ...]:
-    """Results that cannot be DNS names are left out."""
+    """Expand the templates' placeholders. Results that cannot be DNS names are left out."""
     names = (expand_placeholders(template, values).removesuffix(".") for template in templates)
     return tuple([name for name in names if 0 < len(name) <= NAME_MAX and "{{" not in name])
 

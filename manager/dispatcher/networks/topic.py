@@ -43,7 +43,7 @@ _FIELDS: Final = {
 """The field of the update that carries each kind of entry."""
 
 ENTRIES_PER_CHUNK: Final = 200
-"""About a millisecond to encode. Each alias counts as an entry, but an entry is never split."""
+"""A chunk of this size takes about a millisecond to encode. Each alias counts as an entry; no entry is split."""
 
 CHANGES_KEPT_MIN: Final = 64
 """The history holds this many changes plus one per entry. A node that is further behind gets the full state."""
@@ -52,7 +52,7 @@ FULL_STATE_REUSE_RATIO: Final = 4
 """A cached full state is reused, followed by the later changes, while entries outnumber those changes by this ratio."""
 
 MERGE_FACTOR: Final = 4
-"""Blocks per block of the next size. A smaller factor gives a node fewer chunks, but encodes a change more often."""
+"""How many blocks merge into a larger block. A smaller factor means fewer chunks, but more re-encoding."""
 
 
 class Chunk:

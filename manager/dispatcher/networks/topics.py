@@ -17,7 +17,7 @@ K = TypeVar("K", bound=Hashable)
 
 
 class Topics:
-    """The mesh's topic is always maintained, but is sent to nodes only while an ingress port is published."""
+    """All topics. The mesh's topic is always maintained, but is only sent while an ingress port is published."""
 
     def __init__(self) -> None:
         self._topics = {MESH: Topic(MESH, None)}

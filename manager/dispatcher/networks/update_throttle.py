@@ -8,8 +8,8 @@ their own limit (serving/network_watch.py), and pending updates go out with any 
 from typing import Final
 
 UPDATES_PER_SECOND_MAX: Final = 400
-"""Messages across all sessions. This costs a seventh of a CPU, and covers more than ten changes a second on networks of
-fifty nodes.
+"""The limit for all sessions together. It costs a seventh of a CPU, and is enough for more than ten changes a second on
+networks of fifty nodes.
 """
 
 UPDATE_BURST: Final = 5_000
@@ -17,7 +17,7 @@ UPDATE_BURST: Final = 5_000
 
 
 class UpdateThrottle:
-    """Times are seconds on a monotonic clock."""
+    """Hands out send slots at a fixed rate. Times are seconds on a monotonic clock."""
 
     def __init__(self) -> None:
         self._last_slot = float("-inf")

@@ -1,4 +1,4 @@
-"""Find the nodes of a topic that have nothing on it but replicas of one very widely spread service (pure).
+"""Find the nodes whose only tasks on a network belong to one *wide* service, which runs on very many nodes (pure).
 
 Keeping n nodes current on each other's replicas takes n messages for every change, which makes a rolling update of such
 a service quadratic. But a *replica-only* node runs no client of the service, unless the service calls itself. So the
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 WIDE_SERVICE_NODES: Final = 500
-"""A service is wide if it has tasks on more nodes than this. Up to here, a message to each takes half a second."""
+"""A service is wide if it has tasks on more nodes than this. Sending a message to this many takes half a second."""
 
 
 @dataclass

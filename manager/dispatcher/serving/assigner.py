@@ -49,7 +49,7 @@ class Assigner:
         """Set while there may be something to send."""
         self._sent_networks = SentNetworks(node_id, kinds, held)
         self._held = held
-        """Emptied by the first message."""
+        """The digests of what the agent has from earlier sessions. Cleared once the first message is built."""
         self._sequence = 0
         self._have_tasks_changed = True
         self._is_urgent = asyncio.Event()
@@ -59,7 +59,7 @@ class Assigner:
         self._slot_at = float("-inf")
 
     async def run(self, send: Callable[[pb.SessionResponse, bool], Awaitable[None]]) -> None:
-        """Pass each message to `send`, with whether it is the last of its parts, until cancelled."""
+        """Call `send(part, is_last_part)` for each part of each message, until cancelled."""
         dispatcher = self._dispatcher
         with self.listening():
             while True:
@@ -75,7 +75,7 @@ class Assigner:
                         await asyncio.sleep(0)
                 if part is not None:
                     await send(part, True)
-                    del message, parts, part  # thousands of sessions wait here
+                    del message, parts, part  # free the memory: thousands of sessions wait here
                     await self._pause(dispatcher.assignment_interval_seconds)
                 await self.woken.wait()
                 await self._throttle()

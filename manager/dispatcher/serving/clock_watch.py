@@ -16,7 +16,7 @@ from pyswarm.proto.model.conditions import CLOCK_SKEW
 
 
 class ClockWatch:
-    """Exists only while this manager is the leader."""
+    """The agents' clock offsets. Exists only while this manager is the leader."""
 
     def __init__(self, *, store: Store, node_writer: NodeWriter, clock: Clock) -> None:
         self._node_writer = node_writer
@@ -48,7 +48,7 @@ class ClockWatch:
         self._certificates[caller.node_id] = (caller.issued_at, caller.expires_at)
         self._excused_until.pop(caller.node_id, None)
         self.note_time(caller.node_id, time)
-        if not time and caller.node_id in self._tracker.skews:  # nothing would ever clear it
+        if not time and caller.node_id in self._tracker.skews:  # an old agent would never clear it
             self._tracker.forget(caller.node_id)
             self._node_writer.observe_condition(caller.node_id, CLOCK_SKEW, None)
 
@@ -76,8 +76,8 @@ class ClockWatch:
     def excuses_timeout(self, node_id: str) -> bool:
         """Return whether a timed-out node may be alive, but locked out by clock skew or its expired certificate.
 
-        A failed TLS handshake does not identify the node, so this is inferred. Where the node itself has to act, it
-        gets as long as after an outage.
+        A failed TLS handshake does not identify the node, so this is inferred. If the node has to fix the problem
+        itself, it gets the same grace period as after an outage.
         """
         now = self._clock.now()
         # This is all that is known about a node without a session under this leader.

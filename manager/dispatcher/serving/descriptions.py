@@ -27,9 +27,9 @@ _NEWER_FIELDS: Final = tuple(
 def description_in(request: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.OpenSessionRequest) -> NodeDescription:
     """Return the description in a request. Raises InvalidArgument when the request is too large.
 
-    Fields that the first stored format did not have count only in a session: the node gets its number then, and what
-    older managers could not read is kept for later. The runtime counts from the start, so that such a node is
-    never promoted.
+    In a join request, fields newer than the first stored format are dropped. The node sends them again when it opens a
+    session, where they are held back until all managers can read them. `runtime` is always kept, so that a Docker
+    Engine node is never promoted.
     """
     size = request.ByteSize()
     if isinstance(request, dispatcher_pb2.OpenSessionRequest):

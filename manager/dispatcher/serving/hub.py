@@ -47,18 +47,18 @@ EVENTS_PER_YIELD = 500
 """Events routed before yielding to the event loop."""
 
 FEW_NODES = 2
-"""Up to this many sessions, a node that joins or leaves may change whether another is the only node."""
+"""With at most this many sessions, a join or leave may change whether the cluster has a single node."""
 
 CONCURRENT_ASSIGNERS_MAX = 8
-"""Sessions that compute their assignments concurrently. A commit may concern all nodes, and heartbeats must be answered
-meanwhile.
+"""How many sessions may compute their assignments at once. A commit may concern all nodes, and heartbeats must be
+answered meanwhile.
 """
 
 SESSIONS_NOTIFIED_PER_YIELD = 100
 """Sessions notified of a changed manager list before yielding to the event loop. Each then writes to its agent."""
 
 ROTATION_NOTICES_PER_SECOND = 50
-"""Sessions notified of a new phase of a root rotation. Each agent then calls `SyncTrust`."""
+"""The rate at which sessions are notified of a new phase of a root rotation. Each agent then calls `SyncTrust`."""
 
 SESSIONS_ENDED_PER_YIELD = 50
 """Sessions ended before yielding to the event loop, when leadership is lost."""
@@ -123,7 +123,7 @@ class Dispatcher:
                 async for node_id in in_batches(tuple(self._session_listeners), at_once=SESSIONS_ENDED_PER_YIELD):
                     self.nodes.end(node_id)
             finally:
-                self.nodes.close()  # ends those still being opened, and all of them if there is no time for batches
+                self.nodes.close()  # ends any remaining sessions, including those still being opened
                 self.reports.close()
                 self._rotation_notices.close()
 
@@ -134,7 +134,7 @@ class Dispatcher:
             snapshot, commits = self.store.view_and_watch()
             self._managers = _managers(snapshot)
             for node in snapshot.nodes():
-                self.nodes.admitted(node)  # no later than the node watch expects it, if that already knows the node
+                self.nodes.admitted(node)  # does nothing if the node watch already tracks the node
             self._must_notify_all.set()
             with commits:
                 await self.networks.begin(snapshot, self.store.history())

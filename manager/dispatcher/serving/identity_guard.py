@@ -43,7 +43,7 @@ FORGET_OLDER_AGENT_SECONDS: Final = REFUSED_BACKOFF.cap_seconds + FORGET_SECONDS
 """Older agents mistake the refusal for their removal, and retry less often."""
 
 DUPLICATES_MAX: Final = 64
-"""Addresses that are remembered for one node."""
+"""How many addresses of duplicates are remembered for one node."""
 
 LISTED_SOURCES_MAX: Final = 3
 
@@ -55,7 +55,7 @@ class DuplicateIdentity(PermissionDenied):
 
 
 class IdentityGuard:
-    """Exists only while this manager is the leader."""
+    """Admits one machine per node. Exists only while this manager is the leader."""
 
     def __init__(self, *, store: Store, node_writer: NodeWriter, clock: Clock) -> None:
         self._store = store
@@ -109,7 +109,7 @@ class IdentityGuard:
 
     async def _wait_for_verdict(self, node_id: str, claim: SessionClaim, timeout_seconds: float) -> Verdict:
         time = asyncio.get_running_loop().time
-        self.wake(node_id)  # an earlier claim of this machine finds itself replaced
+        self.wake(node_id)  # so that an earlier claim of this machine sees that it was replaced
         waiting, woken = self._waiting.setdefault(node_id, {}), asyncio.Event()
         waiting[claim.machine] = woken
         watched, counters = None, (0, 0)
@@ -120,7 +120,7 @@ class IdentityGuard:
                 if holder is not watched:
                     watched, counters = holder, (holder.heartbeats, holder.reports)
                 if (heard := (holder, holder.heartbeats, holder.reports)) != last_heard:
-                    # Under load the holder's sessions may be too short to refuse the claim, but they show it alive.
+                    # Under load, the holder's sessions may be too short for a refusal, but they do extend the wait.
                     last_heard, deadline, is_overdue = heard, time() + timeout_seconds, False
                 has_answered = has_answered_since(holder, *counters)
                 verdict = self._decide(node_id, claim, has_answered=has_answered, is_overdue=is_overdue)

@@ -124,7 +124,7 @@ class ImageWatch:
                 self._tree(session, key).add_holder(session.node_id, serves=True)
             else:
                 self._leave(session, key)
-            # A node need not be informed that its own task has got its image.
+            # Skip the update if the only change is that the node has finished fetching the image.
             if not has_key or key not in previous or _sent_fields(*previous[key]) != _sent_fields(*current):
                 updates.append(_message(key, *current))
         for update in updates:
@@ -218,8 +218,8 @@ def _verifies_tickets(snapshot: Snapshot, node_id: str) -> bool:
     return node is not None and ROOT_ROTATION in node.description.features
 
 
-def _sent_fields(need: ImageNeed, may_be_asked_for: bool) -> tuple[object, ...]:
-    return need.reference, need.why, need.is_confirmed, may_be_asked_for
+def _sent_fields(need: ImageNeed, is_served: bool) -> tuple[object, ...]:
+    return need.reference, need.why, need.is_confirmed, is_served
 
 
 def _message(key: str, need: ImageNeed, may_be_asked_for: bool) -> pb.AssignedImage:

@@ -29,8 +29,8 @@ DEPENDENCY_BYTES_PER_PART = 256 * 1024
 """The maximum dependency data in one part of a message. A secret or config is never split."""
 
 NETWORK_BYTES_PER_PART = 32 * 1024
-"""The same for network updates that are not encoded yet, which takes a few milliseconds. Cached ones count as
-dependency data.
+"""The maximum size of newly encoded network updates in one part: a few milliseconds of encoding. Updates that are
+already encoded count as dependency data.
 """
 
 PACKED_FROM_BYTES = 512
@@ -80,28 +80,28 @@ class EncodedSpecs:
         return encoded
 
 
-def _payload(id: str, held: Secret | Config) -> pb.Payload:
-    if held.spec.template_driver:
-        return pb.Payload(id=id, data=with_newer_field_checks(held.spec.data), is_template=True)
-    return pb.Payload(id=id, data=held.spec.data)
+def _payload(id: str, content: Secret | Config) -> pb.Payload:
+    if content.spec.template_driver:
+        return pb.Payload(id=id, data=with_newer_field_checks(content.spec.data), is_template=True)
+    return pb.Payload(id=id, data=content.spec.data)
 
 
-def _volume(id: str, held: str | RequiredVolume) -> pb.RetainedVolume:
-    if isinstance(held, RequiredVolume):
-        return pb.RetainedVolume(id=id, service=held.service, is_required=True, is_inherited=held.is_inherited)
-    return pb.RetainedVolume(id=id, service=held)
+def _volume(id: str, content: str | RequiredVolume) -> pb.RetainedVolume:
+    if isinstance(content, RequiredVolume):
+        return pb.RetainedVolume(id=id, service=content.service, is_required=True, is_inherited=content.is_inherited)
+    return pb.RetainedVolume(id=id, service=content)
 
 
-def _image(_: str, held: bytes) -> layers_pb2.AssignedImage:
-    return layers_pb2.AssignedImage.FromString(held)
+def _image(_: str, content: bytes) -> layers_pb2.AssignedImage:
+    return layers_pb2.AssignedImage.FromString(content)
 
 
-def _logins(id: str, held: tuple[Login, ...]) -> pb.ImageLogins:
-    return pb.ImageLogins(id=id, logins=[to_message(login, runtime_pb2.RegistryLogin) for login in held])
+def _logins(id: str, content: tuple[Login, ...]) -> pb.ImageLogins:
+    return pb.ImageLogins(id=id, logins=[to_message(login, runtime_pb2.RegistryLogin) for login in content])
 
 
-def _volume_job(_: str, held: bytes) -> volume_jobs_pb2.VolumeJob:
-    return volume_jobs_pb2.VolumeJob.FromString(held)
+def _volume_job(_: str, content: bytes) -> volume_jobs_pb2.VolumeJob:
+    return volume_jobs_pb2.VolumeJob.FromString(content)
 
 
 ENCODERS: Final[Mapping[str, Callable[[str, Any], Message]]] = {

@@ -38,10 +38,10 @@ More would take the leader's time from heartbeats, so they are queued.
 """
 
 LEAVING_PER_SECOND: Final = 1_000
-"""Nodes taken from that queue. A queued node gets all changes until its turn in one message, and sends one receipt."""
+"""The rate at which that queue is drained. A queued node gets all its changes in one message, and sends one receipt."""
 
 DEFERRED_PER_SECOND: Final = 250
-"""Nodes woken for the changes of wide services (`wide_services.py`): as many as send heartbeats."""
+"""The rate at which nodes are woken for changes of wide services (`wide_services.py`). It equals the heartbeat rate."""
 
 
 class WakeReason(Enum):
@@ -58,7 +58,7 @@ class WakeReason(Enum):
 
 
 class NetworkWatch:
-    """Sessions read tasks and networks from `table.snapshot`, so a task never overtakes its network or its hold."""
+    """Sessions read tasks and networks from `table.snapshot`, so no task is sent before its network or its hold."""
 
     def __init__(self, *, clock: Clock, wake: Callable[[str, WakeReason], None]) -> None:
         self.table = NetworkTable()
@@ -110,7 +110,7 @@ class NetworkWatch:
         self._notify_advanced()
 
     async def until_applied(self, node_id: str, snapshot: Snapshot) -> None:
-        """Return once the nodes that may call a node's tasks have applied the state that those have in `snapshot`.
+        """Wait until all nodes that may call this node's tasks have applied those tasks' state in `snapshot`.
 
         The caller bounds the wait.
         """

@@ -37,7 +37,7 @@ from pyswarm.proto.model.states import NodeState
 log = get_logger(__name__)
 
 REVIEW_SECONDS = 0.2
-"""How often held evictions and the delay of heartbeats are reviewed. It takes time in proportion to the cluster."""
+"""How often held evictions and heartbeat lateness are reviewed. Each review scans all nodes."""
 
 WAIT_SECONDS_MIN = 0.001
 """Deadlines that are closer together are handled in one pass, and a rounding error cannot make the loop spin."""
@@ -144,7 +144,7 @@ class NodeWatch:
             await self._detect_timeouts()
 
     async def until_states_valid(self) -> None:
-        """Return once no node is READY in the store only because it was before an outage."""
+        """Wait until node states that were stored as READY before an outage have been reset to UNKNOWN."""
         await self._may_open.wait()
 
     async def _probe_nodes(self, node_ids: list[str]) -> None:
@@ -280,7 +280,7 @@ class NodeWatch:
     async def _while_leading(self) -> AsyncIterator[None]:
         """Abandon a write, and raise Unavailable, when this manager loses leadership.
 
-        The writer would propose it again in a later term, when another leader may have given the node's number away.
+        The writer would propose it again in a later term, when another leader may have reassigned the node's number.
         """
         if self.is_closed:
             raise Unavailable("leadership was lost")
@@ -359,7 +359,7 @@ class NodeWatch:
         await self._writer.update(partial(self._plan_restart, node_id, session_id), attempts=20)
 
     def _plan_restart(self, node_id: str, session_id: str, snapshot: Snapshot) -> Plan:
-        """Store the announcement of a manager's node: if it is the leader, its successor has to do the waiting."""
+        """Store a manager's restart announcement, so that the next leader also grants the longer grace period."""
         node = snapshot.node(node_id)
         if node is None or node.manager_status is None or not can_store(snapshot, "NodeStatus.is_restarting"):
             return Plan()
