@@ -1,4 +1,4 @@
-"""Create a manager's gRPC servicers, and assign them to its three listeners. daemon.py starts those."""
+"""Create a manager's gRPC servicers, and assign them to its three listeners, which daemon.py starts."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple

@@ -1,4 +1,4 @@
-"""Find the slots that mount cluster volumes, and the sets of volumes that must stay together (pure)."""
+"""Find the slots that mount cluster volumes, and the sets of volumes that must stay on one node (pure)."""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -21,7 +21,9 @@ class VolumeUser(NamedTuple):
 
 
 def is_created(volume: ManagedVolume) -> bool:
-    """Whether a cluster volume has data in a pool. Until then, `node_id` locates the `local` data to convert."""
+    """Whether a cluster volume has data in a pool. Until it does, `node_id` is the node with the `local` data to
+    convert.
+    """
     return volume.cluster is not None and volume.cluster.epoch > 0
 
 
@@ -70,16 +72,19 @@ class ClusterUsers:
         return tuple({user.service.id: user.service for user in self.of(*names)}.values())
 
     def set_of(self, name: str) -> tuple[str, ...]:
-        """Return the sorted names of the volumes that shared mounts connect with `name`, including itself."""
+        """Return the sorted names of all volumes that must be on the same node as `name`, including `name` itself.
+
+        Two volumes must be on the same node if one slot mounts both.
+        """
         if name not in self._by_volume:
-            return self._former_sets.get(name, (name,))
+            return self._unmounted_sets.get(name, (name,))
         names, frontier = {name}, {name}
         while frontier := {volume for user in self.of(*frontier) for volume in user.volumes} - names:
             names |= frontier
         return tuple(sorted(names))
 
     @cached_property
-    def _former_sets(self) -> dict[str, tuple[str, ...]]:
+    def _unmounted_sets(self) -> dict[str, tuple[str, ...]]:
         """The set of each volume that no service mounts any more, by volume name."""
         sets: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
         for volume in self._snapshot.all(ManagedVolume):

@@ -1,8 +1,8 @@
 """Scheduler filters: which nodes can take a task, and the messages for those that cannot (pure).
 
-Each filter checks one reason. The first that rejects a node provides the message. Filters whose result only a change of
-the node itself can alter (`FIXED`) are evaluated once for all tasks with the same requirements; the rest change with
-every task that is placed (`has_capacity`).
+Each filter checks one requirement, and the first filter that rejects a node provides the message. The `FIXED` filters
+depend only on the node itself, so they are evaluated once for all tasks with the same requirements. The results of the
+other filters change with every task that is placed (`has_capacity`).
 """
 
 import re
@@ -31,7 +31,7 @@ Filter = Callable[[NodeInfo, Revision], bool]
 
 
 class AffinityFilter(Protocol):
-    """Implemented in specs/affinity.py, which depends on the node table, which depends on this module."""
+    """The interface of the filter in affinity.py, which this module cannot import without creating a cycle."""
 
     def admits(self, info: NodeInfo, /) -> bool: ...
     def mount_refusal(self, info: NodeInfo, /) -> str: ...
@@ -130,8 +130,8 @@ def condition_type(info: NodeInfo, revision: Revision) -> str:
 def lowest_severity(infos: Iterable[NodeInfo], revision: Revision) -> Severity:
     """Return the lowest severity of conditions among the nodes that are eligible for a revision, full or not.
 
-    Nodes up to that severity get its tasks, so a condition on every eligible node does not stop the cluster from
-    trying. A node in state UNKNOWN counts: after an election, the first node to reconnect may be the broken one.
+    Tasks are placed on nodes up to that severity, so they are still scheduled when every eligible node has a condition.
+    Nodes in state UNKNOWN are included, because after an election the first node to reconnect may be the broken one.
     """
     lowest = Severity.UNRESPONSIVE
     for info in infos:
@@ -195,7 +195,7 @@ def refusal(
 ) -> str:
     """Return why a node cannot take a task of this revision, or "" when it can.
 
-    `is_tied`: the task can run on no other node, so a node that is merely degraded takes it.
+    Set `is_tied` if the task can run on no other node. A node that is only degraded then accepts it.
     """
     first_reason = next((reason for reason, admits in ALL if not admits(info, revision)), "")
     if first_reason == CONDITIONS[0]:
@@ -212,12 +212,12 @@ def refusal(
 
 
 def passes_fixed_filters(info: NodeInfo, revision: Revision) -> bool:
-    """Whether a node can take such a task, provided that it has capacity."""
+    """Whether a node can take a task of this revision, provided that it has capacity."""
     return all(admits(info, revision) for _, admits in FIXED)
 
 
 def has_capacity(info: NodeInfo, revision: Revision, affinity_filter: AffinityFilter | None = None) -> bool:
-    """Whether a node has capacity for another such task. Checks only the filters that are not `FIXED`."""
+    """Whether a node has capacity for another task of this revision. Checks only the filters that are not `FIXED`."""
     template = revision.task_template
     requested = reservations_of(template)
     return (
@@ -229,7 +229,7 @@ def has_capacity(info: NodeInfo, revision: Revision, affinity_filter: AffinityFi
 
 
 def explain(refusals: Counter[str]) -> StateReason:
-    """Return the reason of a task that fits nowhere, most frequent refusal first."""
+    """Return the state reason for a task that fits on no node, listing the most frequent refusal first."""
     ordered = sorted(refusals.items(), key=lambda item: (-item[1], item[0]))
     parts = [f"{reason} on {count} node{'s' if count != 1 else ''}" for reason, count in ordered]
     return ReasonCode.NO_SUITABLE_NODE.of(refusals="; ".join(parts) or "the cluster has no nodes")

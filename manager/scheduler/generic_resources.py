@@ -1,7 +1,7 @@
 """Generic resources, such as GPUs: what a node has left, and which units a task gets (no I/O).
 
-Counted resources are taken by number, and named ones by name in sorted order, so the same state always yields the same
-decision. A task stores what it got, and gives back exactly that.
+Counted resources are allocated by quantity. Named resources are allocated in sorted order, so the same state always
+yields the same decision. A task records the units that it was assigned, and releases exactly those.
 """
 
 import heapq
@@ -30,7 +30,7 @@ class GenericResourcePool:
         return self._counted[kind] + (len(self._named[kind]) if kind in self._named else 0)
 
     def choose(self, requested: Units) -> Units:
-        """Return the units for a task; there must be enough."""
+        """Return the units to assign to a task. The caller has checked that enough are free."""
         chosen: list[GenericResource] = []
         for need in requested:
             names = self._first_free_names(need.kind, need.count)

@@ -28,7 +28,7 @@ class HostDataLocations:
         self._snapshot, self._service_id, self._name = snapshot, service_id, spec.name
         self.paths = preferred_host_paths(spec)
         self.of_last_tasks = dict(self.writes()) if self.paths else {}
-        """By slot."""
+        """The data of the newest task that wrote any of the paths, by slot."""
 
     def of(self, slot: int) -> HostData | None:
         if (data := self.of_last_tasks.get(slot)) is not None or not self.paths:

@@ -1,9 +1,10 @@
-"""The default strategy: place each task on the least loaded node that accepts it (pure but for the `NodeTable`).
+"""The default strategy: place each task on the least loaded node that accepts it (pure except for the `NodeTable`).
 
-For a given service, nodes differ only in their load, except the few where it already runs or has failed. So the best
-node is the least loaded of the others, kept in a heap that all services with the same constraints share, or else the
-best of those few. A service that runs on many nodes gets its own heap, and one that is constrained to a few nodes needs
-none. A decision is logarithmic in the number of nodes, however many services there are.
+For a given service, most nodes differ only in their load. These are kept in a heap (a `Pool`) that all services with
+the same constraints share. The few nodes where the service already runs or has failed are called distinct nodes; they
+are ranked separately and used when the heap has no suitable node. A service that runs on many nodes gets its own heap,
+and a service that is constrained to a few nodes needs no heap. A decision takes logarithmic time in the number of
+nodes, however many services there are.
 """
 
 import heapq
@@ -42,8 +43,8 @@ _DEFAULT_PLACEMENT: Final = Placement()
 def place_fast_path(task: Task, revision: Revision, table: NodeTable) -> str:
     """Book the first task of a service without placement requirements on the least loaded node; return that node's id.
 
-    "" leaves the task to the general path, which would choose the same node. With thousands of single-task services,
-    that path takes about a tenth longer.
+    Returns "" if the task needs the general path. That path would choose the same node, but takes about 10% longer with
+    thousands of single-task services.
     """
     template = revision.task_template
     platforms = template.placement.platforms
@@ -79,13 +80,15 @@ def place_least_loaded(
     """Place the tasks, book each placement in the table, and return the result for each task."""
     service_id = revision.service_id
     candidates = _candidate_nodes(revision, table, affinity_filter)
-    is_few = candidates is not None and len(candidates) <= FEW_NODES
+    has_few_candidates = candidates is not None and len(candidates) <= FEW_NODES
     node_count = len(table.nodes_of_service.get(service_id, ()))
-    is_wide = not is_few and node_count >= (WIDE_NODES if wide_nodes is None else wide_nodes)
+    is_wide = not has_few_candidates and node_count >= (WIDE_NODES if wide_nodes is None else wide_nodes)
     pool, unchecked = (
-        (None, ()) if is_few else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
+        (None, ())
+        if has_few_candidates
+        else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
     )
-    if candidates is not None and is_few:
+    if candidates is not None and has_few_candidates:
         distinct_ids = set(candidates)
     else:
         distinct_ids = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
@@ -120,7 +123,7 @@ def place_least_loaded(
 
 
 def rank_distinct_nodes(distinct_ids: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
-    """Return a heap, by rank, of the nodes that differ from all others for this service."""
+    """Return a heap of the ranks of the distinct nodes, where the service already runs or has failed."""
     infos = (info for id in distinct_ids if (info := table.infos.get(id)) is not None)
     ranks = [i.rank(revision.service_id, revision.id, now) for i in infos if passes_fixed_filters(i, revision)]
     heapq.heapify(ranks)
@@ -167,8 +170,12 @@ def _candidate_nodes(
     """Return the ids of the nodes that constraints or affinities select, None if they do not narrow them down."""
     constraints = revision.task_template.placement.constraints
     candidates = table.index.candidates(constraints) if constraints else None
-    near = affinity_filter.candidate_nodes() if affinity_filter is not None else None
-    return candidates if near is None or (candidates is not None and len(candidates) <= len(near)) else near
+    affinity_nodes = affinity_filter.candidate_nodes() if affinity_filter is not None else None
+    return (
+        candidates
+        if affinity_nodes is None or (candidates is not None and len(candidates) <= len(affinity_nodes))
+        else affinity_nodes
+    )
 
 
 def _pool(

@@ -44,7 +44,7 @@ class NodeIndex:
         return index.get((key, value.casefold()), ())
 
     def candidates(self, constraints: Iterable[str]) -> Collection[str] | None:
-        """Return the ids of the only nodes that may meet all `constraints`, None if these do not narrow them down."""
+        """Return the ids of the nodes that may meet all `constraints`, or None if the index rules out no node."""
         smallest: Collection[str] | None = None
         for constraint in map(parse_constraint, constraints):
             if constraint.is_equal and (ids := self.having(constraint)) is not None:

@@ -42,7 +42,7 @@ class NodeInfo:
     """When tasks of a revision failed here, oldest first, at most `FAILURES_MAX`."""
     host_ports: Counter[tuple[int, str]] = field(default_factory=Counter)
     generic: GenericResourcePool | None = None
-    """Its generic resources; None when it has none."""
+    """The node's free generic resources, or None if it has none."""
     anti_affinities: Counter[str] = field(default_factory=Counter)
     """The anti-affinities of its tasks, which new tasks must also respect."""
     encrypted: Container[str] = ()
@@ -112,7 +112,7 @@ class NodeInfo:
         return self.tasks_of_service.get(service_id, 0) - self.leaving_of_service.get(service_id, 0)
 
     def rank(self, service_id: str, revision_id: str, now: float) -> Rank:
-        """Lower is better: not failing, few tasks of this service, few tasks at all, then by id."""
+        """Return the node's sort key: nodes without failures first, then by tasks of this service, all tasks and id."""
         return (
             self.is_failing(revision_id, now),
             self.active_of_service(service_id) + self.has_failed_start(revision_id, now),

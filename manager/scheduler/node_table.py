@@ -1,9 +1,9 @@
 """The scheduler's node table: free capacity, tasks by service, host ports and recent failures of all nodes.
 
-It is built from one snapshot and updated from store events, so that a decision never walks over all tasks. A booking
-counts at once, because the filters of the next decision must see it. It is confirmed when its event
-comes back from the store, or rolled back if its write failed. The table is mutable and owned by the scheduler's caller.
-It reads no clock.
+It is built from one snapshot and updated from store events, so that a decision never iterates over all tasks. A booking
+is a placement that has not been written to the store yet. It is counted at once, because the filters of the next
+decision must see it. It is confirmed when its event comes back from the store, or rolled back if its write failed. The
+table is mutable and owned by the scheduler's caller. It reads no clock.
 """
 
 import heapq
@@ -59,12 +59,12 @@ class NodeTable:
     def __init__(self, snapshot: Snapshot) -> None:
         self.infos: dict[str, NodeInfo] = {}
         self.nodes_of_service: dict[str, set[str] | frozenset[str]] = {}
-        """The nodes that hold tasks of each service. To that service, all other nodes differ only in their load.
+        """The nodes that hold tasks of each service. For that service, all other nodes differ only in load.
 
         Services on a single node share its `NodeInfo.alone`, because a set for each would take 216 bytes.
         """
         self.failing: dict[str, set[str]] = {}
-        """Nodes where tasks of a revision have failed, by its id."""
+        """The nodes where tasks of a revision have failed, by revision id."""
         self.penalties = Penalties()
         self.impaired: set[str] = set()
         """Ids of the nodes with a condition that keeps tasks away."""
@@ -87,8 +87,8 @@ class NodeTable:
         self._pools: dict[object, Pool] = {}
         self._branches: dict[object, PreferenceTree] = {}
         self._packed: dict[object, list[Packed]] = {}
-        self._admits: dict[object, Callable[[NodeInfo], bool]] = {}
-        """The predicate that selects the nodes of a heap."""
+        self._packed_filters: dict[object, Callable[[NodeInfo], bool]] = {}
+        """The predicate that selects the nodes of each heap in `_packed`."""
         self.penalties.replay(snapshot, [task for node in snapshot.nodes() for task in self._read_node(node, snapshot)])
         self.read_cluster_images(snapshot)
 
@@ -184,7 +184,7 @@ class NodeTable:
             self.penalties.record_failure(new, snapshot)
 
     def confirm(self, task: Task) -> bool:
-        """Confirm a task's booking if the stored task matches it, and return whether it did. It is counted already."""
+        """Confirm a task's booking if the stored task matches it, and return whether it did. Counts do not change."""
         booking = self._booked.get(task.id)
         if booking is None or booking.node_id != task.node_id or not (holds_resources(task) and task.is_wanted):
             return False
@@ -251,7 +251,7 @@ class NodeTable:
     ) -> Pool:
         """Return the nodes that `admits` accepts, ordered by task count; `key` identifies the predicate.
 
-        With `service_id`, tasks of that service count first. `among` are the only nodes that it may accept, if known.
+        With `service_id`, nodes are ordered by that service's tasks first. `among` limits the nodes that are checked.
         The pool is cached until a node changes; task changes do not invalidate it.
         """
         pool = self._pools.get((key, service_id))
@@ -285,7 +285,7 @@ class NodeTable:
             heap = [_packed(info) for info in self.infos.values() if admits(info)]
             heapq.heapify(heap)
             self._packed[key] = heap
-            self._admits[key] = admits
+            self._packed_filters[key] = admits
         return heap
 
     def is_current(self, entry: Packed) -> bool:
@@ -297,7 +297,9 @@ class NodeTable:
         return is_new and not self.penalties.revisions and (not self.failing or revision.id not in self.failing)
 
     def distinct_nodes(self, revision: Revision, now: float) -> set[str]:
-        """Return the nodes that differ from all others for a revision: its service runs there, or it fails there."""
+        """Return the nodes that must be ranked individually for a revision: those where its service runs or it has
+        failed.
+        """
         if self.is_untried(revision):
             return set()
         return {*self.nodes_of_service.get(revision.service_id, ()), *self.failing_nodes(revision.id, now)}
@@ -352,7 +354,7 @@ class NodeTable:
     def _push_packed(self, info: NodeInfo) -> None:
         """Add an entry for a node to every heap of `packed` that accepts it."""
         for key, heap in self._packed.items():
-            if self._admits[key](info):
+            if self._packed_filters[key](info):
                 heapq.heappush(heap, _packed(info))
 
     def _forget_pools(self) -> None:
@@ -364,7 +366,7 @@ class NodeTable:
 
     def _forget_packed(self) -> None:
         self._packed.clear()
-        self._admits.clear()
+        self._packed_filters.clear()
 
     def _book(self, task: Task, snapshot: Snapshot) -> None:
         revision = snapshot.revision_of(task)

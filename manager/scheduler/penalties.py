@@ -1,11 +1,11 @@
 """Penalize nodes that recently failed to start tasks, whether or not they report a condition (mutable).
 
-A node that rejects every task stays the emptiest, and would get the next one too. This covers the seconds until its
-condition arrives, causes that no probe detects, and agents that report no conditions. A penalty only changes the order
-of nodes; it never leaves a task pending. Owned by node_table.py, which also counts repeated crashes.
+A node that rejects every task stays the least loaded, and would get the next task too. Penalties cover the seconds
+before the node reports a condition, causes that no probe detects, and agents that report no conditions. A penalty only
+changes the order of nodes; it never leaves a task pending. Owned by node_table.py, which also counts repeated crashes.
 
-A failed start alone weighs as much as one more task of the service, so that a registry outage does not herd all
-replicas onto the one node that has not tried yet. The node is ranked last once it is shown to be at fault: it reports a
+By itself, a failed start only counts as one more task of the service, so that a registry outage does not send all
+replicas to the one node that has not tried yet. The node is ranked last once it is shown to be at fault: it reports a
 condition, or the same revision runs on another node.
 """
 
@@ -38,7 +38,7 @@ class _Revision:
 class Penalties:
     def __init__(self) -> None:
         self.revisions: dict[str, _Revision] = {}
-        """By id, for revisions with failed starts. While it is empty, there are no penalties."""
+        """The revisions that have had failed starts, by id. While this is empty, there are no penalties."""
         self._strikes: dict[str, dict[str, float]] = {}
         """By node id and revision id: the latest failed starts for which the node was at fault."""
         self._suspect_until: dict[str, float] = {}

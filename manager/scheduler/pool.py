@@ -1,7 +1,7 @@
 """A priority queue of the nodes that pass a predicate, least loaded first (mutable, owned by node_table.py).
 
 The heap's entries are integers: a task count in the high bits, and the node's index among the sorted ids in the low
-bits. Each decision compares some twenty entries, and with (count, id) tuples that was a tenth of its cost.
+bits. Each decision compares about twenty entries; with (count, id) tuples, these comparisons took 10% of its time.
 """
 
 import heapq
@@ -68,7 +68,9 @@ class Pool:
             heapq.heappush(self._heap, self._entry(index))
 
     def load_decreased(self, node_id: str) -> None:
-        """Add a better entry for a node that is in this pool. Its old entry is corrected when it reaches the top."""
+        """Add an entry with the node's lower load, if it is in this pool. The old entry is corrected at the top of the
+        heap.
+        """
         index = bisect_left(self._ids, node_id)
         if index == len(self._ids) or self._ids[index] != node_id:
             return
@@ -79,7 +81,7 @@ class Pool:
 
 
 class PreferenceTree:
-    """A pool for each branch of the labels that services are spread over, the outermost first."""
+    """One pool for each combination of values of the labels that a service is spread over."""
 
     def __init__(
         self,

@@ -17,7 +17,7 @@ Key = tuple[Any, ...]
 
 
 class Ranking:
-    """Loads may grow freely, because `best` looks them up. A decrease must be reported with `load_decreased`."""
+    """An increase in load need not be reported, because `best` rereads the loads. A decrease needs `load_decreased`."""
 
     def __init__(self, leaves: Iterable[Path], load_of: Callable[[Path], Any]) -> None:
         """`load_of` returns the load of a leaf or an inner node. The lowest comes first; ties are broken by name."""

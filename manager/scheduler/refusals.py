@@ -56,7 +56,7 @@ class Refusals:
         self._messages: dict[object, StateReason] = {}
         self._unsatisfiable: list[tuple[Resources, StateReason]] = []
         """Reservations that no node has left, regardless of other requirements, each with its message."""
-        self._short: dict[Resources, _NodesLackingResources] = {}
+        self._lacking: dict[Resources, _NodesLackingResources] = {}
         self._unready: frozenset[str] | None = None
 
     def known(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
@@ -86,13 +86,13 @@ class Refusals:
         if candidates is None:
             return Counter(refusal(info, revision, affinity_filter) for info in infos.values())
         # All other nodes fail the constraints, unless an earlier filter has rejected them.
-        unready, short = self._find_unready(), self._find_short(reservations_of(revision.task_template))
+        unready, lacking = self._find_unready(), self._find_lacking_resources(reservations_of(revision.task_template))
         other_unready = len(unready) - sum(id in unready for id in candidates)
-        other_short = len(short) - sum(id in short for id in candidates)
+        other_lacking = len(lacking) - sum(id in lacking for id in candidates)
         reasons = Counter(refusal(infos[id], revision) for id in candidates)
         reasons[READY[0]] += other_unready
-        reasons[RESOURCES[0]] += other_short
-        reasons[CONSTRAINTS[0]] += len(infos) - len(candidates) - other_unready - other_short
+        reasons[RESOURCES[0]] += other_lacking
+        reasons[CONSTRAINTS[0]] += len(infos) - len(candidates) - other_unready - other_lacking
         return +reasons
 
     def _find_unready(self) -> frozenset[str]:
@@ -100,14 +100,14 @@ class Refusals:
             self._unready = frozenset(id for id, info in self._table.infos.items() if not is_ready(info))
         return self._unready
 
-    def _find_short(self, requested: Resources) -> set[str]:
-        short = self._short.get(requested)
-        if short is None:
-            if len(self._short) >= REMEMBERED_MAX:
-                self._short.clear()
-            short = self._short[requested] = _NodesLackingResources(requested, self._table)
-        short.refresh()
-        return short.ids
+    def _find_lacking_resources(self, requested: Resources) -> set[str]:
+        lacking = self._lacking.get(requested)
+        if lacking is None:
+            if len(self._lacking) >= REMEMBERED_MAX:
+                self._lacking.clear()
+            lacking = self._lacking[requested] = _NodesLackingResources(requested, self._table)
+        lacking.refresh()
+        return lacking.ids
 
 
 def requirements_key(revision: Revision, table: NodeTable) -> object:

@@ -1,4 +1,4 @@
-"""The scheduler's entry point: choose a node for every pending task (pure but for the `NodeTable` it books in).
+"""The scheduler's entry point: choose a node for every pending task (pure except for the `NodeTable`).
 
 Tasks of one service revision are placed as a group, by the service's strategy: on the least loaded nodes
 (least_loaded.py), spread over node labels (spread.py), or binpacked (binpack.py). Tasks that have data on a node return
@@ -49,7 +49,7 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
     table = NodeTable(snapshot) if table is None else table
     table.read_cluster_images(snapshot)
     refusals = Refusals(table)
-    # The tasks share one status, because it is identical.
+    # All assigned tasks share one status object, to save memory.
     assigned = TaskStatus(state=TaskState.ASSIGNED, timestamp=now, message="assigned to a node")
     assert may_change(TaskState.PENDING, TaskState.ASSIGNED, Actor.SCHEDULER), "every task makes this transition"
     changes: list[Change] = []
@@ -64,7 +64,7 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
         affinity_filter = affinity_filter_for(snapshot, revision, table)
         networks = stored_ids(references) if (references := revision.task_template.networks) else ()
         may_be_relocated = mounts_of(revision.task_template) and snapshot.count("volume")
-        place = _place_while_addresses_last if networks else _place_group
+        place = _place_group_with_addresses if networks else _place_group
         for task, node_id, reason in place(snapshot, tasks, revision, table, now, refusals, affinity_filter):
             if node_id:
                 placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
@@ -95,7 +95,7 @@ def _in_scheduling_order(snapshot: Snapshot, groups: Mapping[str, list[Task]]) -
     by_order: defaultdict[tuple[int, int], list[tuple[Revision, list[Task]]]] = defaultdict(list)
     for id in sorted(groups):
         revision, tasks = snapshot.revision(id), groups[id]
-        # A group without a revision belongs to a service that is being removed, and so are its tasks.
+        # If the revision is missing, the service and its tasks are being removed.
         if revision is not None:
             template = revision.task_template
             order = scheduling_order(snapshot, revision, tasks[0]) if mounts_of(template) else not tasks[0].node_id
@@ -120,7 +120,7 @@ def place_one(
     return node_id
 
 
-def _place_while_addresses_last(
+def _place_group_with_addresses(
     snapshot: Snapshot,
     tasks: Sequence[Task],
     revision: Revision,
@@ -129,7 +129,10 @@ def _place_while_addresses_last(
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
 ) -> Iterator[Placed]:
-    """Like `_place_group`. The caller must allocate each placed task's addresses before it takes the next result."""
+    """Like `_place_group`, but places only as many tasks as their networks have free addresses for.
+
+    The caller must allocate each placed task's addresses before it takes the next result.
+    """
     start, available = 0, len(tasks)
     while start < len(tasks):
         available, scarcest = table.addresses.available(

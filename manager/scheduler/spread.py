@@ -81,7 +81,7 @@ class SpreadPlacer:
         return ""
 
     def changed(self, info: NodeInfo, tasks: int) -> None:
-        """Record that a node's count of the revision's tasks changed by `tasks` outside of this object."""
+        """Record that a node's number of this revision's tasks has changed by `tasks`, other than through `place`."""
         branch = self._branch_of(info)
         self._add_load(branch, tasks)
         if info.node.id in self._branches.branch_of:

@@ -105,12 +105,12 @@ def _holds_on(snapshot: Snapshot, volume: str) -> Iterator[VolumeHold]:
                 yield hold_of(snapshot, operation, name)
     for operation in snapshot.found_by(VolumeOperation, "volume", volume):
         # A restore to another node, or under a new name, has no data there yet: a task would get an empty volume.
-        is_arriving = (
+        is_restoring_elsewhere = (
             operation.kind is OperationKind.RESTORE and operation.source_node_id != operation.destination_node_id
         )
         if operation.holds_tasks:
             yield hold_of(snapshot, operation, volume)
-        elif is_arriving:
+        elif is_restoring_elsewhere:
             yield hold_of(snapshot, operation, volume)._replace(node_ids=frozenset([operation.destination_node_id]))
     for record in snapshot.found_by(ManagedVolume, "volume", volume):
         for copy in record.copies:

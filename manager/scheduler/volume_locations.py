@@ -1,4 +1,4 @@
-"""Which nodes have data in a named volume, whichever service wrote it (pure but for its cache).
+"""Which nodes have data in a named volume, whichever service wrote it (pure except for its cache).
 
 The evidence is the `VolumeHome` records and the tasks that mount the volume, both found through indexes of the store,
 and corrected for moves and restores (`volume_relocation.py`).

@@ -1,4 +1,4 @@
-"""Find the node that has a task's data, and decide whether the task waits for it (pure but for the `NodeTable`).
+"""Find the node that has a task's data, and decide whether the task waits for it (pure except for the `NodeTable`).
 
 A volume is a directory on one node, unless its driver or options let other nodes reach the same data; such volumes do
 not count here (`specs/volume_options.py`). A task that went elsewhere would find an empty or stale volume: a database
@@ -65,9 +65,10 @@ class VolumeNode(NamedTuple):
 
 
 class Destination(NamedTuple):
-    """The nodes on which a slot finds its data; without any, it may go anywhere.
+    """The nodes that have a slot's data. If there are none, its task may be placed on any node.
 
-    Unless `is_required`, they are only preferred. `split` has the nodes of each volume if no node has them all.
+    Unless `is_required` is set, these nodes are only preferred. If no node has all of the slot's volumes, `split` lists
+    the nodes of each volume.
     """
 
     volume_nodes: tuple[VolumeNode, ...] = ()
@@ -165,7 +166,7 @@ def place_by_mounts(
     is_single = service is not None and follows_other_services(service.spec)
     shared_claims = () if is_single else claims_of(mounts_of(template), slot_values(revision.service_name))
     shared_keys = {claim.key for claim in shared_claims}
-    open_slots: set[int | str] = set()
+    unplaced_slots: set[int | str] = set()
     host_data = None if service is None or tasks[0].node_id else HostDataLocations(snapshot, service.id, service.spec)
     for task in tasks:
         placed: tuple[Task, str, Why] | None = None
@@ -180,7 +181,7 @@ def place_by_mounts(
             placed = task, "", converted
         elif (blocker := table.writers.blocker(snapshot, task, revision, shared_keys)) is not None:
             placed = task, "", waits_for_writer(snapshot.node(blocker[0].node_id), *blocker)
-        elif is_exclusive and slot in open_slots:
+        elif is_exclusive and slot in unplaced_slots:
             # Overlapping runs of a job. The first is not booked yet, so the table cannot know that it writes.
             placed = task, "", "waits for the earlier task of its slot, which has the same exclusive mount"
         elif destination is not None:
@@ -190,7 +191,7 @@ def place_by_mounts(
         if placed is None and host_data is not None and (data := host_data.of(task.slot)) is not None:
             placed = _place_with_host_data(snapshot, task, revision, data, table, affinity_filter, now)
         if placed is None:
-            open_slots.add(slot)
+            unplaced_slots.add(slot)
         else:
             yield placed
         if (is_exclusive or placed is not None) and task.id not in table.booked:
@@ -257,8 +258,9 @@ def destination_of(
     allowed = [volume_node for volume_node, node in nodes.items() if satisfies(node, template.placement.constraints)]
     if allowed or (not nodes and (is_job or own is None)):
         return Destination(tuple(allowed or volume_nodes), is_required=bool(written))
-    # The constraints exclude every node with data. For a service that is deliberate, as with two databases that use one
-    # volume name, and so it is for a job that has run elsewhere before. A new job must not succeed on an empty volume.
+    # The constraints exclude every node with data. For a service this is deliberate, as with two databases that use one
+    # volume name. The same goes for a job that has run elsewhere before. But a new job must not succeed on an empty
+    # volume.
     is_restored = any(relocated_volumes(snapshot, volume) for volume in written)
     return Destination(tuple(nodes)) if (is_job or is_restored) and own is None and written else own_destination
 
@@ -266,10 +268,10 @@ def destination_of(
 def own_volume_nodes(
     snapshot: Snapshot, template: TaskSpec, service_name: str, slot: int, last: Task | None
 ) -> dict[str, VolumeNode]:
-    """Return the location of each volume that a slot has run with and still mounts; `last` is its task from
-    `last_tasks_by_slot`.
+    """Return the location of each volume that a slot has run with and still mounts.
 
-    They are all on one node, unless one of them was restored on another.
+    `last` is the slot's task from `last_tasks_by_slot`. The volumes are all on one node, unless one of them was
+    restored on another.
     """
     home = snapshot.find(VolumeHome, volume_location_id(service_name, slot))
     sources = volumes_of(template)
@@ -303,13 +305,13 @@ def _relocated_volume_nodes(
     if is_follower and not own:
         return {}  # `destination_of` weighs all evidence
     shared = () if is_follower else local_volumes(template, revision.service_name, slot + 1)
-    arrived: dict[str, VolumeNode] = {}
+    relocated: dict[str, VolumeNode] = {}
     for volume in local_volumes(template, revision.service_name, slot):
         if volume not in own and volume not in shared and relocated_volumes(snapshot, volume):
             location = locations.of(volume)
             if location is not None and len(location.node_names) == 1:
-                arrived[volume] = _volume_node(snapshot, volume, *next(iter(location.node_names.items())))
-    return arrived
+                relocated[volume] = _volume_node(snapshot, volume, *next(iter(location.node_names.items())))
+    return relocated
 
 
 def move_command(volume_node: VolumeNode) -> str:
@@ -403,7 +405,8 @@ def _place_with_host_data(
     """Book the task on the node that has its host paths. Return None if that node does not take it."""
     volume_node = _volume_node(snapshot, "", data.node_id, "", data.last)
     info = table.infos.get(volume_node.node_id)
-    # For example, the path no longer exists there. A task that only crashes would crash elsewhere too.
+    # Avoid a node that fails to start the task, for example because the path no longer exists there. Crashes do not
+    # count, because the task would crash on other nodes too.
     if info is None or (info.has_failed_start(revision.id, now) and info.is_failing(revision.id, now)):
         return None
     if info.node.status.state is NodeState.UNKNOWN and info.node.spec.availability is Availability.ACTIVE:
@@ -451,7 +454,7 @@ def _data_node_refusal(
         reason = refusal(info, revision, affinity_filter, is_tied=True)
         table.put_back(last, old_revision)
     if not reason and is_stopping and task.desired_state >= TaskState.RUNNING:
-        # It was lost with its node and may still be running there. Two tasks must never use the same data at once.
+        # The old task was lost with its node and may still be running there. Two tasks must never use the same data.
         return _STILL_STOPPING
     if reason != READY[0]:
         return f"does not take it ({reason})" if reason else ""

@@ -12,7 +12,7 @@ from pyswarm.proto.model.volumes import ManagedVolume
 def relocation_of(snapshot: Snapshot, volume: str, node_id: str, *, used_at: float) -> ManagedVolume | None:
     """Return the record of the data that a node had under this name at `used_at`, if it is on another node now.
 
-    A volume of the same name that the node got after the relocation is other data, and stays.
+    A volume of the same name that was created on the node after the relocation is unrelated, and is not redirected.
     """
     records = snapshot.found_by(ManagedVolume, "volume", volume)
     if not records:

@@ -148,7 +148,7 @@ class WriterTable:
         return None
 
     def rivals(self, claim: Claim, node_id: str) -> Iterator[Writer]:
-        """Yield the writers whose storage a task on this node would reach through the claim."""
+        """Yield the tasks that write the storage that this claim would give a task on this node access to."""
         if claim.scope is Scope.CLUSTER:
             ids = self._index.get(("all" if claim.is_exclusive else "exclusive", claim.key))
         else:
@@ -158,7 +158,9 @@ class WriterTable:
     # -- tasks that wait
 
     def wait(self, task: Task, revision: Revision) -> None:
-        """Wake the task when a writer of its storage ends, or when one of its volumes gets another node."""
+        """Register a waiting task, to be woken when a writer of its storage ends or one of its volumes gets another
+        node.
+        """
         self._stop_waiting(task.id)
         volumes = local_volumes(revision.task_template, revision.service_name, task.slot)
         claims = _as_writer(task, revision).claims
@@ -250,7 +252,9 @@ def _as_writer(task: Task, revision: Revision) -> Writer:
 
 
 def _cannot_report(snapshot: Snapshot, holder: Writer) -> bool:
-    """Whether the holder's node may never confirm its end: the node is lost, or too broken to have started it."""
+    """Whether the holder's node may never report that it has stopped: the node is lost, or too broken to have started
+    it.
+    """
     node, task = snapshot.node(holder.node_id), snapshot.task(holder.id)
     return is_lost(node) or (task is not None and cannot_have_started(task, node))
 

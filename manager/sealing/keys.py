@@ -60,17 +60,18 @@ NO_KEK = Kek()
 
 
 class _StoredCertificates(Struct, frozen=True):
-    """`lay_open`: the private key was once on this disk in plaintext, so locking it does not protect it."""
+    """`lay_open` means that the private key was once on this disk in plaintext, so encrypting it is not enough."""
 
     certificates: Certificates
     lay_open: bool = False
 
 
 class _KeyFile(Struct, frozen=True):
-    """`key` is the concatenated data keys, oldest first; `own` is an encoded `_StoredCertificates`, or b"". Under a
-    KEK, each is stored as nonce + AES-256-GCM ciphertext.
+    """The stored form of the key file.
 
-    `needs_rotation`: the newest data key was once on this disk in plaintext.
+    `key` is the concatenated data keys, oldest first. `own` is the manager's own certificates as an encoded
+    `_StoredCertificates`, or b"". With a KEK, each is stored as nonce + AES-256-GCM ciphertext. `needs_rotation` means
+    that the newest data key was once on this disk in plaintext.
     """
 
     format: Literal[1]
@@ -97,7 +98,7 @@ class KeyFile:
     """Holds a manager's keys and the KEK in memory, and keeps the file in sync with them. Thread-safe."""
 
     def __init__(self, file: Path, keys: _Keys, *, entropy: Entropy) -> None:
-        """Use `open_key_file`."""
+        """Call `open_key_file` or `create_key_file` instead of this constructor."""
         self._file = file
         self._keys = keys
         self._entropy = entropy
@@ -133,7 +134,7 @@ class KeyFile:
     def save_certificates(self, certificates: Certificates, *, lay_open: bool = False) -> None:
         """Replace the certificate and its key, wrapped like the rest. Blocking, like `save`.
 
-        `lay_open`: the key is or was stored elsewhere on the disk in plaintext.
+        Set `lay_open` if the key is or was stored elsewhere on the disk in plaintext.
         """
         with self._write_lock:
             self._store(

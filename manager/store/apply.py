@@ -3,12 +3,13 @@
 Every manager applies the same bytes in the same order and must reach the same state, so nothing here reads a clock,
 draws a random number or depends on set order. An entry that cannot be applied changes nothing, and its outcome gives
 the reason. An undecodable entry may come from a newer version. A manager that skipped it would continue with incomplete
-state and spread that once it leads, so it stops instead. An entry is skipped, on every manager, only if its author
-could not have decoded it either.
+state and replicate that state once it became the leader, so it stops instead. An entry is skipped, on every manager,
+only if the manager that proposed it could not have decoded it either.
 
-Exactly once: a writer numbers its entries, and proposes the same number again when it cannot know whether one was
-committed. The state stores the outcome of every entry that its writer may still retry (an entry carries the number
-below which its writer has settled everything), and returns that outcome for a duplicate.
+To apply each entry exactly once, a writer numbers its entries, and proposes the same number again when it cannot know
+whether an entry was committed. The state stores the outcome of every entry that its writer may still retry, and returns
+that outcome for a duplicate. An entry is settled once its writer will no longer retry it; each entry carries the number
+below which all are settled.
 """
 
 from collections.abc import Iterable
@@ -209,7 +210,7 @@ def _record_outcome(
         draft[entry.sequence] = outcome
         outcomes = draft.finish()
     if len(outcomes) > MAX_OUTCOMES:
-        # Raising the mark preserves exactly-once: a duplicate of the evicted entry is rejected, not applied again.
+        # Raising `settled_below` ensures that a duplicate of the evicted entry is rejected instead of applied again.
         oldest = min(outcomes)
         outcomes, settled_below = outcomes.delete(oldest), oldest + 1
     writers = writers.set(entry.client_id, WriterRecord(index, settled_below, outcomes))
@@ -237,7 +238,7 @@ def _skipped(state: State, index: int) -> State:
 def state_digest(state: State, objects_tally: int | None = None) -> str:
     """Return a hash of the whole state, which is equal on every manager that has applied the same entries.
 
-    Given the objects' tally, it hashes only the writer records; otherwise it scans all objects.
+    If `objects_tally` (see digest.py) is given, only the writer records are hashed; otherwise all objects are scanned.
     """
     if objects_tally is None:
         objects_tally = tally(state_objects(state))

@@ -54,7 +54,7 @@ class Part(Struct, frozen=True):
 
 
 class BatchOutcome(Struct, frozen=True):
-    """The result of a write in parts: the highest version written (0 for none), and the parts to decide again."""
+    """The result of a write in parts: the highest version written (0 for none), and the parts that conflicted."""
 
     version: int
     overtaken: tuple[ConflictedPart, ...] = ()

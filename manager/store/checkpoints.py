@@ -21,7 +21,7 @@ class Checkpoint(Struct, frozen=True):
     version: int
     digest: str
     form: str = ""
-    """The hash of the schema and digest algorithm (digest.py). Digests with different forms cannot be compared."""
+    """The hash of the schema and digest algorithm (digest.py). Digests are only comparable if this is equal."""
 
 
 class Checkpoints:
@@ -58,7 +58,7 @@ def find_disagreement(
     """Compare at every version that others have reached too; return the newest at which a manager differs.
 
     `others` maps node ids to checkpoints. Returns None if no difference is known. During a rolling upgrade, each
-    manager is compared only with those of the same form.
+    manager is compared only with those that have the same schema hash.
     """
     by_node = {node: {(c.version, c.form): c.digest for c in checkpoints} for node, checkpoints in others.items()}
     for checkpoint in sorted(local, key=lambda c: c.version, reverse=True):

@@ -36,10 +36,10 @@ def fingerprint(object: Object) -> int:
 
 @cache
 def schema_hash() -> str:
-    """Return the "form": a hash of the object schema and the fingerprint algorithm.
+    """Return a hash of the object schema and the fingerprint algorithm. Entries and checkpoints store it as `form`.
 
-    Versions of pyswarm whose objects have different fields never have equal fingerprints, so only fingerprints of the
-    same form are comparable. It is derived from the definitions of the objects and changes, and needs no manual update.
+    Versions of pyswarm whose objects have different fields never have equal fingerprints, so fingerprints are only
+    comparable if this hash is equal. It is derived from the definitions of the objects and changes automatically.
     """
     schema = msgspec.json.encode(msgspec.json.schema(Change), order="sorted")
     return hashlib.blake2s(schema + _digest().name.encode()).hexdigest()[:16]

@@ -43,9 +43,9 @@ class Fanout:
     def __init__(self) -> None:
         self._selectors: dict[Subscription, frozenset[Selector]] = {}
         # Subscribers to whole kinds (the leader's loops) are few and get many events: filter once per set of kinds.
-        self._broad: dict[frozenset[Selector], Subscribers] = {}
+        self._by_kinds: dict[frozenset[Selector], Subscribers] = {}
         # The others are many and get few events: look them up by each event's selectors.
-        self._narrow: dict[Selector, Subscribers] = {}
+        self._by_selector: dict[Selector, Subscribers] = {}
         self._index_use_counts: Counter[tuple[Kind, By]] = Counter()
 
     def __len__(self) -> int:
@@ -54,21 +54,21 @@ class Fanout:
     def add(self, subscription: Subscription, selectors: frozenset[Selector]) -> None:
         """Deliver the events that match any of `selectors` to `subscription`."""
         self._selectors[subscription] = selectors
-        if _are_broad(selectors):
-            self._broad.setdefault(selectors, {})[subscription] = None
+        if _select_whole_kinds(selectors):
+            self._by_kinds.setdefault(selectors, {})[subscription] = None
             return
         for selector in selectors:
-            self._narrow.setdefault(selector, {})[subscription] = None
+            self._by_selector.setdefault(selector, {})[subscription] = None
             self._index_use_counts[selector.kind, selector.by] += 1
 
     def remove(self, subscription: Subscription) -> None:
         """Remove a subscription. Idempotent."""
         selectors = self._selectors.pop(subscription, frozenset())
-        if _are_broad(selectors):
-            _remove_from(self._broad, selectors, subscription)
+        if _select_whole_kinds(selectors):
+            _remove_from(self._by_kinds, selectors, subscription)
             return
         for selector in selectors:
-            _remove_from(self._narrow, selector, subscription)
+            _remove_from(self._by_selector, selector, subscription)
             self._index_use_counts[selector.kind, selector.by] -= 1
 
     def deliver(self, commit: Commit) -> None:
@@ -89,37 +89,37 @@ class Fanout:
             subscription.fail(error)
 
     def _parts(self, commit: Commit) -> Iterator[tuple[Commit, Iterable[Subscription]]]:
-        for selectors, subscribers in self._broad.items():
+        for selectors, subscribers in self._by_kinds.items():
             kinds = {selector.kind for selector in selectors}
             events = tuple([event for event in commit.events if event.kind in kinds])
             if events:
-                yield _narrowed(commit, events), subscribers
-        if not self._narrow:
+                yield _with_events(commit, events), subscribers
+        if not self._by_selector:
             return
         by_subscription: dict[Subscription, list[Event]] = {}
         for event in commit.events:
             for selector in matching_selectors(event, self._index_use_counts):
-                for subscription in self._narrow.get(selector, ()):
+                for subscription in self._by_selector.get(selector, ()):
                     selected = by_subscription.setdefault(subscription, [])
                     # A subscription with two selectors that match the same event gets it once.
                     if not selected or selected[-1] is not event:
                         selected.append(event)
         for subscription, selected in by_subscription.items():
-            yield _narrowed(commit, tuple(selected)), (subscription,)
+            yield _with_events(commit, tuple(selected)), (subscription,)
 
 
 def select(commits: Iterable[Commit], selectors: frozenset[Selector]) -> Iterator[Commit]:
     """Yield the commits, reduced to the events that match `selectors`. Commits with no such events are skipped."""
     kinds = {selector.kind for selector in selectors if not selector.by}
     # Avoids `matching_selectors` for speed: thousands of events are filtered at once.
-    narrow: dict[Kind, list[tuple[Callable[[Object], str], str]]] = {}
+    conditions: dict[Kind, list[tuple[Callable[[Object], str], str]]] = {}
     for selector in selectors:
         if selector.by and selector.by in _KEY_GETTERS[selector.kind]:
-            narrow.setdefault(selector.kind, []).append((_KEY_GETTERS[selector.kind][selector.by], selector.value))
+            conditions.setdefault(selector.kind, []).append((_KEY_GETTERS[selector.kind][selector.by], selector.value))
     for commit in commits:
-        events = tuple([e for e in commit.events if e.kind in kinds or _matches(e, narrow.get(e.kind, ()))])
+        events = tuple([e for e in commit.events if e.kind in kinds or _matches(e, conditions.get(e.kind, ()))])
         if events:
-            yield _narrowed(commit, events)
+            yield _with_events(commit, events)
 
 
 def _matches(event: Event, conditions: Iterable[tuple[Callable[[Object], str], str]]) -> bool:
@@ -141,11 +141,11 @@ def matching_selectors(event: Event, indexes_in_use: Mapping[tuple[Kind, By], in
             yield Selector(kind, by, old_value)
 
 
-def _narrowed(commit: Commit, events: tuple[Event, ...]) -> Commit:
+def _with_events(commit: Commit, events: tuple[Event, ...]) -> Commit:
     return commit if len(events) == len(commit.events) else replace(commit, events=events)
 
 
-def _are_broad(selectors: frozenset[Selector]) -> bool:
+def _select_whole_kinds(selectors: frozenset[Selector]) -> bool:
     return all(not selector.by for selector in selectors)
 
 

@@ -29,7 +29,7 @@ class MergedPlans(Struct, frozen=True):
 
 
 def gather(snapshot: Snapshot, decisions: Sequence[Decide], *, changes_max: int = CHANGES_PER_PART) -> MergedPlans:
-    """Return as many plans, from the first decision on, as may take effect in one entry."""
+    """Return the plans of the longest prefix of `decisions` that can be committed as one entry."""
     plans: list[Plan] = []
     written: set[str] = set()
     expected: set[str] = set()

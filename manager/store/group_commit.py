@@ -16,8 +16,8 @@ UNBATCHED_WRITES_MAX: Final = 2
 """With fewer writes in flight, a new one is proposed at once: two entries may be in flight together."""
 
 BATCH_SIZE_MIN: Final = 3
-"""After a batch of at least this size, its callers are expected to write again. Two or three callers would lose time by
-waiting for each other.
+"""After a batch of at least this size, the next batch waits for the same callers. With fewer callers, waiting would
+cost more time than it saves.
 """
 
 QUIET_SECONDS: Final = 0.016
@@ -44,7 +44,7 @@ class GroupCommit:
         self._batching_until = 0.0
         """The next batch may collect writes until then."""
         self._expected = 0
-        """Callers of the last batch that were answered and have not written again."""
+        """The number of callers from the last batch that have been answered and have not written again."""
         self._timer: asyncio.TimerHandle | None = None
 
     async def enter(self, deadline: float) -> None:

@@ -102,10 +102,10 @@ class ManyIndex(NamedTuple):
 
 
 class Claims(NamedTuple):
-    """A uniqueness constraint: no other object of any kind may hold an address or subnet that `of` returns.
+    """A uniqueness constraint on addresses and subnets, across objects of all kinds.
 
-    `member` reads the field that they come from. It is checked first, in C, because most writes are task updates and
-    may have none.
+    `of` returns the addresses or subnets that an object holds, and `member` returns the field that they come from.
+    `member` is a fast `attrgetter` and is checked first, because most writes are task updates, which may have none.
     """
 
     member: Callable[[Any], object]

@@ -6,8 +6,9 @@ from pyswarm.proto.model.reasons import StateReason, Why
 
 
 def storable(snapshot: Snapshot, why: Why | None) -> StateReason | None:
-    """Return the reason; None for plain text, and until all managers can read reasons.
+    """Return `why` if it is a structured reason and all managers can read those; otherwise return None.
 
-    Deciders call this, not the writer: a decider that found its reason missing from the store would write it forever.
+    The code that builds a plan must call this. If the store's writer dropped the reason instead, that code would find
+    it missing and write it again forever.
     """
     return why if isinstance(why, StateReason) and can_store(snapshot, "StateReason") else None

@@ -1,9 +1,9 @@
-"""Incremental update of the store's tally (digest.py), from the objects that have changed (no I/O).
+"""Incrementally update the store's tally, the sum of its objects' fingerprints (digest.py). No I/O.
 
-Hashing is deferred: a fingerprint costs as much as storing the object, and a task changes several times within seconds.
-Between two checkpoints, only the earliest version of each changed object is remembered. When the checkpoint is needed,
-that version's fingerprint is replaced by the one of the object in the checkpoint's state. The tally of a state does not
-depend on when it is computed.
+Hashing is deferred, because a fingerprint costs as much as storing the object, and a task changes several times within
+seconds. Between two checkpoints, only the earliest version of each changed object is remembered. When the checkpoint is
+needed, that version's fingerprint is subtracted and the fingerprint of the version at the checkpoint is added. The
+tally of a state does not depend on when it is computed.
 """
 
 from collections import defaultdict, deque

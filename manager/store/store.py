@@ -78,7 +78,7 @@ class Store:
         self._history = History(events_max=history_events)
         self._tally = RunningTally()
         self._checkpoints = Checkpoints()
-        self._changes = 0
+        self._changes_since_gc = 0
 
     @property
     def view(self) -> Snapshot:
@@ -99,9 +99,9 @@ class Store:
     ) -> tuple[Snapshot, Subscription]:
         """Return the current view and a subscription to every later commit with events of `kinds` or `selectors`.
 
-        With neither, it gets all events. A selector for one node, service or id costs nothing when others
-        change. Call it on the event loop that will iterate, and close the subscription (`with`). When it raises
-        `Overrun`, start again with a new view.
+        If neither is given, the subscription gets all events. A selector for one node, service or id costs nothing when
+        other objects change. Call this on the event loop that will iterate over the subscription, and close the
+        subscription with `with`. If it raises `Overrun`, start again with a new view.
         """
         all_selectors = _selectors(kinds, selectors)
         with self._lock:
@@ -197,9 +197,9 @@ class Store:
                 self._fanout.deliver(commit)
         if isinstance(outcome, Invalid):
             log.error("entry refused", index=index, why=outcome.message)
-        self._changes += len(events)
-        if self._changes >= CHANGES_PER_COLLECTION:
-            self._changes = 0
+        self._changes_since_gc += len(events)
+        if self._changes_since_gc >= CHANGES_PER_COLLECTION:
+            self._changes_since_gc = 0
             collect_young()
         return encode_outcome(outcome)
 
@@ -212,7 +212,7 @@ class Store:
         yield from chunks
 
     def _sync_audit(self) -> None:
-        """A snapshot replaces the Raft entries from which audit records would be recovered after a crash."""
+        """Sync the audit log: a snapshot replaces the Raft entries from which its records could be recovered."""
         if self._audit is not None:
             self._audit.sync()
 

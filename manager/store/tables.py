@@ -218,7 +218,7 @@ class Draft:
 
 
 def _column(read: Callable[[Any], T], objects: Sequence[Object | None], absent: T) -> list[T]:
-    """Return what `read` returns for each object, or `absent` for each if they are all None."""
+    """Apply `read` to each object. If the objects are all None, return a list of `absent` instead."""
     return [absent] * len(objects) if objects[0] is None else list(map(read, objects))
 
 

@@ -79,7 +79,7 @@ class Subscription:
         return commit
 
     async def next_batch(self) -> tuple[Commit, ...]:
-        """Wait for a commit and return all queued ones (none only when closed). Raises as iterating does."""
+        """Wait for a commit and return all queued ones (none only when closed). May raise `Overrun`."""
         batch: list[Commit] = []
         while not batch and not self._is_closed:
             await self._wait()

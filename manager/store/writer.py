@@ -53,7 +53,7 @@ MAX_IN_FLIGHT: Final = 1024
 
 PARTS_IN_FLIGHT: Final = 4
 """Parts of one batch in flight at once: enough to keep the disks busy, few enough not to starve other callers, whose
-reads and writes queue behind them. With 16, that took seconds when managers and agents were short of CPU.
+reads and writes queue behind them. With 16, they queued for seconds when managers and agents were short of CPU.
 """
 
 RETRY: Final = Backoff(first_seconds=0.02, cap_seconds=0.5)
@@ -118,7 +118,7 @@ class Writer:
             Conflict: an object is not at the version a change names; nothing was written.
             EntryTooLarge: the changes do not fit one entry; nothing was written.
             NotUpgradedYet: not all managers could read them; nothing was written.
-            NotLeader: this manager does not lead; nothing was written.
+            NotLeader: this manager is not the leader; nothing was written.
             Unavailable: no quorum is reachable; nothing was written.
             OutcomeUnknown: leadership was lost or the deadline passed while the write was in flight.
         """
@@ -136,7 +136,7 @@ class Writer:
         return await self._write(encoded(self._stamped(changes)), timeout_seconds, writes)
 
     async def write_audit(self, audit: AuditPayload, *, timeout_seconds: float = 10.0) -> None:
-        """Commit audit records that belong to no change. Raises as `write`."""
+        """Commit audit records that belong to no change. Raises the same errors as `write`."""
         await self._write_entry(encoded(()), audit, timeout_seconds)
 
     def _authorize_and_audit(self, changes: Sequence[Change]) -> None:
@@ -197,7 +197,7 @@ class Writer:
         """Commit `changes` concurrently in as many entries as they need. Each part succeeds or fails independently.
 
         For changes that need not be atomic. The outcome lists the parts that conflicted; the others were written.
-        `are_stamped`: the caller, which decided on thousands of objects, has already set their `updated_at`.
+        Set `are_stamped` if the objects already have their `updated_at`, which avoids copying thousands of them.
 
         Raises:
             EntryTooLarge, NotLeader, Unavailable, OutcomeUnknown: as `write`, for some part, after all parts have
@@ -318,7 +318,7 @@ class Writer:
             await asyncio.sleep(
                 min(RETRY.delay_seconds(attempt, self._entropy.uniform(0, 1)), max(0, deadline - time()))
             )
-            if time() < deadline and await self._leads_again(deadline):
+            if time() < deadline and await self._is_leader_again(deadline):
                 continue
             outcome = self._store.outcome_of(self._client_id, sequence)
             if outcome is not None:
@@ -345,7 +345,7 @@ class Writer:
         finally:
             self._group_commit.finish()
 
-    async def _leads_again(self, deadline: float) -> bool:
+    async def _is_leader_again(self, deadline: float) -> bool:
         """Wait until the leader is known. Return whether it is this manager and there is time to propose again."""
         changes = self._consensus.watch_leadership()
         try:

@@ -59,7 +59,7 @@ def counts_as_attempt(task: Task) -> bool:
 
 
 def cannot_have_started(task: Task, node: Node | None) -> bool:
-    """Return whether a withdrawn task is on a node too broken to start it, and perhaps to confirm its shutdown."""
+    """Return whether a withdrawn task is on a node that is too broken to start it, and may never report on it."""
     if node is None or task.state >= TaskState.STARTING or not was_withdrawn(task):
         return False
     return any(condition.severity is Severity.UNRESPONSIVE for condition in node.status.conditions)

@@ -16,7 +16,7 @@ ENGINE_NO_OVERLAY: Final = f"{NO_OVERLAY} (it uses Docker Engine: use only the e
 NO_ENCRYPTION: Final = "cannot encrypt (no WireGuard)"
 
 LACKS_CHARACTERS_MAX: Final = 160
-"""How much of a node's `lacks` text is kept, since it is stored with each waiting task."""
+"""The maximum length of a node's list of missing features in a message, which is stored with each waiting task."""
 
 
 class NetworkRequirement(IntEnum):
@@ -24,7 +24,7 @@ class NetworkRequirement(IntEnum):
 
     NOTHING = 0
     VERSION = 1
-    """For `host` and `none`: an agent without network support would put the task on its bridge."""
+    """An agent version that supports networks. Needed for `host` and `none`: an older agent would use its bridge."""
     OVERLAY = 2
     ENCRYPTION = 3
 

@@ -71,7 +71,7 @@ class NodeSupport:
 
     @property
     def rejects_all_nodes(self) -> bool:
-        """As `has_no_node`, but false if the constraints alone leave no node."""
+        """Like `has_no_node`, but false if the constraints alone exclude all nodes."""
         constraints = self._revision.task_template.placement.constraints
         return self.has_no_node and any(is_eligible(node, constraints) for node in self._snapshot.nodes())
 

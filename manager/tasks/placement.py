@@ -30,7 +30,7 @@ def has_stopping_task(snapshot: Snapshot, tasks: Iterable[Task]) -> bool:
 
 
 def blocks_replacement(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a task must end before its replacement starts. One that only drains connections runs beside it."""
+    """Whether a task must end before its replacement starts. A task that is only draining connections need not."""
     return is_stopping(snapshot, task) and not task.is_draining_connections
 
 

@@ -54,17 +54,17 @@ REACH: dict[Actor, frozenset[TaskState]] = {
 
 
 _TRANSITIONS = frozenset(
-    (at, to, by)
-    for by, reach in REACH.items()
-    for to in reach
-    for at, owner in OWNER.items()
-    if to >= at and by in (owner, Actor.REAPER)
+    (current, target, actor)
+    for actor, targets in REACH.items()
+    for target in targets
+    for current, owner in OWNER.items()
+    if target >= current and actor in (owner, Actor.REAPER)
 )
 """All valid transitions, precomputed because every placement and report is checked."""
 
 
 def may_change(current: TaskState, target: TaskState, by: Actor) -> bool:
-    """Whether `by` may change a task's state from `current` to `target`. The reaper may orphan any unended task."""
+    """Whether `by` may change a task's state from `current` to `target`. The reaper may orphan any active task."""
     return (current, target, by) in _TRANSITIONS
 
 

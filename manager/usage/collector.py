@@ -22,7 +22,8 @@ from pyswarm.manager.usage.summary import ServiceSummary, Steps, Summary, summar
 log = get_logger(__name__)
 
 REUSE_SECONDS_PER_TASK: Final = 0.0001
-"""How long a summary is reused, up to one period: 15 s for 150,000 tasks, and next to no time in a small cluster."""
+"""How long a summary is reused, at most one sample period: 15 s for 150,000 tasks, and negligible in a small cluster.
+"""
 
 
 class UsageCollector:
@@ -41,7 +42,7 @@ class UsageCollector:
         self._invalid_node_ids: set[str] = set()
 
     def receive(self, node_id: str, packed: bytes) -> None:
-        """Store a node's serialized `NodeSample`. An oversized one is stored empty, which is invalid."""
+        """Store a node's serialized `NodeSample`. An oversized one is stored as b"", which counts as malformed."""
         self._samples[node_id] = Received(packed if len(packed) <= SAMPLE_BYTES_MAX else b"", self._clock.monotonic())
 
     async def run(self) -> None:

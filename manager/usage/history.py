@@ -14,8 +14,8 @@ STEP_SECONDS: Final = 30.0
 POINTS_MAX: Final = 120
 
 SAMPLED_SHARE_MIN: Final = 0.9
-"""With fewer of its running tasks sampled, a service's point is missing: the sum would look like a drop in usage.
-Not all of them, because a large service nearly always has a task that has just started.
+"""If a smaller share of a service's running tasks has samples, its point is omitted: the sum would look like a drop in
+usage. The threshold is below 100% because a large service nearly always has a task that has just started.
 """
 
 _SLOTS: Final = POINTS_MAX + 1

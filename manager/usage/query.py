@@ -33,7 +33,7 @@ _NEW_NODE: Final = NodeSummary(None, pb.MISSING_REASON_PENDING, 0.0, 0, 0, 0)
 class _RankedTask(NamedTuple):
     """Tasks that are listed earlier compare as larger. `row` is the index in the service's rows, or -1."""
 
-    figure: float
+    sort_value: float
     service_rank: int
     negative_slot: int
     id: str
@@ -83,7 +83,7 @@ class UsageQuery:
         self._response = pb.GetUsageResponse(period_seconds=summary.moment.period_seconds)
 
     def answer(self) -> Steps[pb.GetUsageResponse]:
-        """Raises NotFound and InvalidArgument for a name that matches nothing, or several objects."""
+        """Build the response. Raises NotFound if a name matches nothing, and InvalidArgument if it is ambiguous."""
         request, tables = self._request, self._snapshot.tables
         named_services, named_nodes = yield from find_named(
             self._snapshot, self._rights, services=request.services, nodes=request.nodes
@@ -124,11 +124,11 @@ class UsageQuery:
             heap.append((*key(item), position, item))
             yield
         heapq.heapify(heap)
-        first = []
+        top_items = []
         for _ in range(min(len(heap), self._request.limit or len(heap))):
-            first.append(heapq.heappop(heap)[-1])
+            top_items.append(heapq.heappop(heap)[-1])
             yield
-        return first
+        return top_items
 
     # -- services
 
@@ -200,11 +200,11 @@ class UsageQuery:
                         ranked = _RankedTask(value, -position, -task.slot, task.id, row, task)
                         (heapq.heappushpop if len(heap) == limit else heapq.heappush)(heap, ranked)
                 yield
-        last_first = []
+        reversed_ranking = []
         while heap:
-            last_first.append(heapq.heappop(heap))
+            reversed_ranking.append(heapq.heappop(heap))
             yield
-        for ranked in reversed(last_first):
+        for ranked in reversed(reversed_ranking):
             self._add_task(services[-ranked.service_rank], ranked.task, ranked.row)
             yield
 
@@ -259,7 +259,7 @@ def _check(request: pb.GetUsageRequest) -> None:
 
 
 def _resource_usage(row: TaskRow) -> pb.ResourceUsage:
-    """`row` is one task's, or the sum of several."""
+    """Convert one task's row, or the sum of several rows, to a protobuf message."""
     usage = pb.ResourceUsage(
         cpu_cores=row.cpu_cores,
         memory_bytes=min(int(row.memory_bytes), _COUNT_MAX),

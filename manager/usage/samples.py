@@ -24,7 +24,7 @@ class Received(NamedTuple):
 
 
 class Moment(NamedTuple):
-    """The time at which samples are evaluated. `leading_seconds`: for how long this leader has collected them."""
+    """The time at which samples are evaluated. `leading_seconds` is how long this leader has been collecting them."""
 
     wall: float
     monotonic: float
@@ -78,7 +78,7 @@ def decode_sample(packed: bytes) -> Sample | None:
 
 
 def why_node_is_missing(node: Node, received: Received | None, moment: Moment) -> pb.MissingReason.ValueType:
-    """Return the reason for a node without a usable sample."""
+    """Return why a node has no usable sample."""
     if node.status.state in _DOWN:
         return pb.MISSING_REASON_NODE_DOWN
     is_new = min(moment.leading_seconds, moment.wall - node.updated_at) <= moment.recent_seconds

@@ -1,6 +1,6 @@
 """Join the nodes' samples with the store's tasks, and sum them by service and node (pure).
 
-The walk starts from the tasks that the store has on each node, so a sample counts only for its own node's running
+The join starts from the tasks that the store has on each node, so a sample counts only for its own node's running
 tasks. Rows stay packed. Long functions are `Steps`: generators that yield wherever the caller may pause them.
 """
 
@@ -68,7 +68,7 @@ class Summary:
     """The nodes whose latest sample is malformed."""
 
     def why_missing(self, task: Task) -> pb.MissingReason.ValueType:
-        """Return the reason for a task in a service's `missing`."""
+        """Return why a task in `ServiceSummary.missing` has no sample."""
         if reason := self.nodes[task.node_id].missing_reason:
             return reason
         # A rate needs two readings, and the sample then waits for a heartbeat.

@@ -22,7 +22,7 @@ from pyswarm.proto.v1 import raft_pb2
 log = get_logger(__name__)
 
 LEASE_SECONDS: Final = 9.0
-"""With the gate's polling, the calls on an isolated manager end within 10 s."""
+"""The auth interceptor rechecks open calls several times a second, so those on an isolated manager end within 10 s."""
 
 RENEW_AFTER_SECONDS: Final = 2.0
 
@@ -93,14 +93,16 @@ class StoredUsers:
         return True
 
     async def _apply_committed(self) -> None:
-        """Return once this manager has applied all that is committed now (Raft's ReadIndex)."""
+        """Return once this manager has applied all entries that are committed at the time of the call (Raft's
+        ReadIndex).
+        """
         leadership = self._consensus.leadership
         if leadership.is_leader:
             await self._consensus.read_barrier()
             return
         if leadership.leader is None:
             raise NoLeader("the cluster has no leader")
-        # A leader confirms its quorum before it reports one.
+        # The leader sets `has_quorum` only after it has confirmed its quorum.
         report = await self._fetch_report(leadership.leader.api_addr)
         if not report.has_quorum:
             raise NoLeader("the leader has lost its quorum")

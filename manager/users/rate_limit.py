@@ -1,4 +1,4 @@
-"""Limit how often one address may ask for a user certificate, on the manager that it calls."""
+"""Rate-limit requests for user certificates by source address. Each manager has its own limits."""
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection
@@ -19,7 +19,8 @@ BURST: Final = 100.0
 """Every command of a CI job requests a certificate, and many jobs may share an address."""
 
 MANAGER_COST: Final = 0.05
-"""A follower forwards the requests of many addresses, which it has limited already."""
+"""The tokens that a request from another manager costs. A follower forwards for many addresses, and has limited each.
+"""
 
 SOURCES_MAX: Final = 1024
 
@@ -54,7 +55,7 @@ def source_of(address: str) -> str:
 
 
 class CertifyRateLimiter(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
-    """Goes between the gate and the leader forwarder, where the caller's own address is still known."""
+    """Runs after the auth interceptor and before the leader forwarder, where the caller's own address is known."""
 
     def __init__(self, manager_addresses: Callable[[], Collection[str]], clock: Clock) -> None:
         self._manager_addresses = manager_addresses

@@ -1,7 +1,7 @@
 """Start the moves of cluster volumes that a drain, `service rebalance` or changed constraints call for (pure).
 
-The tasks keep running meanwhile (orchestrator/moves/volume_moves.py). A volume whose node is down stays: failover is
-manual.
+The tasks keep running meanwhile (orchestrator/moves/volume_moves.py). A volume whose node is down is not moved,
+because failover is manual.
 """
 
 import hashlib
@@ -28,7 +28,7 @@ from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
 MOVES_PER_NODE: Final = 2
-"""Moves off one node share its disk and its link, so more at once would lengthen each one's pause."""
+"""Moves from one node share its disk and network link, so more at once would lengthen the downtime of each."""
 
 MOVES_PER_PLAN: Final = 16
 
@@ -54,7 +54,7 @@ def plan_automatic_moves(
 
 
 def move_reason(snapshot: Snapshot, nodes: ClusterNodes, node: Node, volumes: Sequence[ManagedVolume]) -> str:
-    """Return why a set should leave its node, as in `VolumeOperation.reason`; "" if it should stay."""
+    """Return why a set of volumes should leave its node, as in `VolumeOperation.reason`; "" if it should stay."""
     if is_drained(node):
         return "drain"
     users = [user for user in nodes.active_users(volumes) if user.tasks]
@@ -64,7 +64,7 @@ def move_reason(snapshot: Snapshot, nodes: ClusterNodes, node: Node, volumes: Se
         local = () if _is_running(user) else nodes.local_data(user)
         if local and all(data.node_id != node.id and not is_lost(snapshot.node(data.node_id)) for data in local):
             return "placement"  # the task's `local` volumes were moved
-    return _REBALANCE if _marked_tasks(users) else ""
+    return _REBALANCE if _tasks_to_move(users) else ""
 
 
 def _idle_sets(snapshot: Snapshot, nodes: ClusterNodes) -> Iterator[tuple[Node, list[ManagedVolume]]]:
@@ -81,7 +81,7 @@ def _idle_sets(snapshot: Snapshot, nodes: ClusterNodes) -> Iterator[tuple[Node, 
 
 
 def _set_id_updates(volumes: Sequence[ManagedVolume]) -> tuple[Update, ...]:
-    """Record a set, so that it also moves as a whole after its services were removed."""
+    """Give the volumes a common set id, so that they still move together after their services are removed."""
     if len(volumes) < 2:
         return ()
     set_id = hashlib.sha256(" ".join(vol.id for vol in volumes).encode()).hexdigest()[:16]
@@ -100,9 +100,11 @@ class _MovePlanner:
     def plan(self, volumes: Sequence[ManagedVolume], reason: str) -> Plan:
         first, users = volumes[0], self._nodes.active_users(volumes)
         failures = self._failures.get(first.id, [])
-        marked = _marked_tasks(users) if reason == _REBALANCE else []
-        if failures and any(task.move is not None and task.move.since <= failures[-1].created_at for task in marked):
-            return _abandon_rebalance(marked)
+        tasks_to_move = _tasks_to_move(users) if reason == _REBALANCE else []
+        if failures and any(
+            task.move is not None and task.move.since <= failures[-1].created_at for task in tasks_to_move
+        ):
+            return _abandon_rebalance(tasks_to_move)
         if (due_at := retry_at(failures, now=self._now)) > self._now:
             return Plan(recheck_at=due_at)
         disrupted = [user.service for user in users if _is_running(user) and not user.service.spec.mode.is_job]
@@ -110,7 +112,7 @@ class _MovePlanner:
             return Plan()
         destination = self._nodes.choose(volumes, failures=failures, prefers_standby=reason != _REBALANCE)
         if destination is None:
-            return _abandon_rebalance(marked)
+            return _abandon_rebalance(tasks_to_move)
         self._nodes.reserve(volumes, destination)
         self._moves_by_node[first.node_id] += 1
         self.started += 1
@@ -139,11 +141,11 @@ def _is_running(user: VolumeUser) -> bool:
     return any(task.state is TaskState.RUNNING for task in user.tasks)
 
 
-def _marked_tasks(users: Sequence[VolumeUser]) -> list[Task]:
+def _tasks_to_move(users: Sequence[VolumeUser]) -> list[Task]:
     return [task for user in users for task in user.tasks if task.move is not None]
 
 
-def _abandon_rebalance(marked: Sequence[Task]) -> Plan:
-    """A rebalance is tried once; its tasks then stay where they are."""
-    changes = tuple(Update(replace(task, move=None)) for task in marked)
+def _abandon_rebalance(tasks_to_move: Sequence[Task]) -> Plan:
+    """Clear the tasks' requests to move. A rebalance is tried only once, and the tasks then stay where they are."""
+    changes = tuple(Update(replace(task, move=None)) for task in tasks_to_move)
     return Plan(changes, why="a rebalance of cluster volumes was given up" if changes else "")

@@ -7,7 +7,7 @@ from typing import Final
 from pyswarm.proto.model.volumes import Backup, ManagedVolume
 
 BACKUPS_MAX: Final = 500
-"""The backups that a volume's record lists. The repository may have more."""
+"""The maximum number of backups that a volume's record lists. The repository may have more."""
 
 
 def backup_events(old: ManagedVolume, new: ManagedVolume) -> Iterator[tuple[str, dict[str, str]]]:

@@ -11,7 +11,7 @@ from pyswarm.proto.model.states import MountType
 
 
 def is_visible(rights: Rights, snapshot: Snapshot, volume: TargetVolume) -> bool:
-    """The name of a removed volume does not identify its stack, so it is in no scope."""
+    """Whether the caller may see a volume. Removed volumes are hidden from scoped users, as their stack is unknown."""
     return rights.scope is None or (
         record_of(snapshot, volume) is not None and rights.scope.has_volume(snapshot, volume.name)
     )

@@ -1,4 +1,4 @@
-"""Find the nodes that can take a set of cluster volumes and run its services, and pick one (pure but for caches)."""
+"""Find the nodes that can take a set of cluster volumes and run their services, and pick one (pure, with caches)."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -57,7 +57,7 @@ class ClusterNodes:
         return list(filter(None, (find_cluster_volume(self._snapshot, n) for n in self.users.set_of(name))))
 
     def active_users(self, volumes: Sequence[ManagedVolume]) -> list[VolumeUser]:
-        """Return the slots that constrain the volumes' node: all but those of jobs that will not run again."""
+        """Return the slots that constrain the volumes' placement. Jobs that will not run again are left out."""
         users = self.users.of(*(volume.name for volume in volumes))
         return [user for user in users if user.tasks or user.service.spec.schedule or not user.service.spec.mode.is_job]
 
@@ -154,8 +154,8 @@ class ClusterNodes:
 
         branch_tasks: Counter[tuple[str, ...]] = Counter()
         for id in self._table.nodes_of_service.get(service_id, ()):
-            staying = infos[id].active_of_service(service_id) - sum(task.node_id == id for task in user.tasks)
-            branch_tasks.update(dict.fromkeys(branches_of(infos[id].node), staying))
+            other_tasks = infos[id].active_of_service(service_id) - sum(task.node_id == id for task in user.tasks)
+            branch_tasks.update(dict.fromkeys(branches_of(infos[id].node), other_tasks))
         return lambda node: (
             *(branch_tasks[branch] for branch in branches_of(node)),
             infos[node.id].active_of_service(service_id),
@@ -192,8 +192,8 @@ class ClusterNodes:
         for volume in self._snapshot.all(ManagedVolume):
             if volume.cluster is not None:
                 operations = self._snapshot.found_by(VolumeOperation, "volume", volume.name)
-                arrivals = (op.destination_node_id for op in operations if op.kind is not OperationKind.VERIFY)
-                yield volume, next(arrivals, "") or (volume.node_id if volume.cluster.epoch else "")
+                destination_ids = (op.destination_node_id for op in operations if op.kind is not OperationKind.VERIFY)
+                yield volume, next(destination_ids, "") or (volume.node_id if volume.cluster.epoch else "")
 
     @cached_property
     def _reserved_bytes(self) -> Counter[str]:

@@ -29,7 +29,7 @@ def replacement_reason(kind: OperationKind, destination_name: str) -> StateReaso
 
 
 def is_former_data(copy: VolumeCopy) -> bool:
-    """Whether the copy was the volume until its `created_at`. The data of other copies has an unknown age."""
+    """Whether the copy held the volume's live data until its `created_at`. Other copies have an unknown age."""
     return copy_origin(copy).code in _REPLACED_BY.values()
 
 

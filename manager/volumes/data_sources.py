@@ -47,7 +47,7 @@ class SourceKind(Enum):
 class DataSource(NamedTuple):
     """Data from which a volume can continue. It has the writes up to `data_at`, and `advice` says how to use it.
 
-    Unless it `is_reachable`, its node has to come back first.
+    If `is_reachable` is false, its node has to come back first.
     """
 
     kind: SourceKind
@@ -105,11 +105,11 @@ def recovery_steps(
 def data_sources(snapshot: Snapshot, volume: ManagedVolume, *, standby_at: float | None = None) -> list[DataSource]:
     """Return the standby, the newest retained copies and the latest backup, newest first.
 
-    `standby_at` is for a caller that has the standby's report. The store knows only enough of it to give the order.
+    Pass `standby_at`, the time of the standby's data, if a report has it. The stored time is only good for sorting.
     """
     sources = [*_standby_source(snapshot, volume, standby_at), *_copy_sources(snapshot, volume)]
     if (backup := _latest_backup(snapshot, volume)) is not None:
-        # Without an ID, the node takes the repository's latest, which may be later than a restored cluster knows.
+        # Without an ID, the node restores the repository's latest backup, which a restored cluster may not know about.
         is_newest = not any(source.is_reachable and source.data_at > backup.created_at for source in sources)
         command = f"pyswarm volume restore {volume.name}{'' if is_newest else f' {backup.id}'}"
         date_suffix = f", of {utc_time(backup.created_at)}" if backup.id else ", if it has one"
@@ -120,12 +120,12 @@ def data_sources(snapshot: Snapshot, volume: ManagedVolume, *, standby_at: float
 
 
 def newer_sources(sources: Iterable[DataSource], kind: SourceKind) -> list[DataSource]:
-    """Return those of the ordered sources that can be used now, and come before the one of this kind."""
+    """Return the reachable sources that are newer than the first one of `kind`. `sources` must be newest first."""
     return [source for source in takewhile(lambda s: s.kind is not kind, sources) if source.is_reachable]
 
 
 def newer_than_standby(snapshot: Snapshot, volume: ManagedVolume) -> str:
-    """Return how to continue from the newest data, or "" if a failover does that."""
+    """Return advice on how to recover data that is newer than the standby's, or "" if there is none."""
     return next((source.advice for source in newer_sources(data_sources(snapshot, volume), SourceKind.STANDBY)), "")
 
 
@@ -171,10 +171,10 @@ def _lossless_steps(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
         )
 
 
-def _rejoined_node(snapshot: Snapshot, name: str, former: Node | None) -> Node | None:
-    """Return a ready node with this name that joined after `former`: probably the same machine."""
+def _rejoined_node(snapshot: Snapshot, name: str, old_node: Node | None) -> Node | None:
+    """Return a ready node with this name that joined after `old_node`: probably the same machine."""
     node = _lookups(snapshot).ready_nodes.get(name)
-    return node if node is not None and (former is None or node.created_at > former.created_at) else None
+    return node if node is not None and (old_node is None or node.created_at > old_node.created_at) else None
 
 
 def _no_source_message(snapshot: Snapshot, volume: ManagedVolume) -> str:
@@ -195,10 +195,10 @@ def _standby_source(snapshot: Snapshot, volume: ManagedVolume, standby_at: float
         is_recorded = can_store(snapshot, "ClusterVolume.replicated_at")
         standby_at = cluster_of(volume).replicated_at if is_recorded else _LATEST
     elif node is None or is_lost(node):
-        node = None  # the report is a former standby's
+        node = None  # the report came from a previous standby
     advice = f"`pyswarm volume failover {volume.name}` continues from the standby"
     if node is None or not is_lost(node):
-        is_new = standby_at <= cluster_of(volume).standby_since  # the time is then a former standby's
+        is_new = standby_at <= cluster_of(volume).standby_since  # if so, the time belongs to a previous standby
         yield DataSource(SourceKind.STANDBY, standby_at, f"{advice}, if that is complete" if is_new else advice)
     elif standby_at:
         advice = f"bring node {node_name(node)} back, which has the standby"
@@ -210,10 +210,10 @@ def _copy_sources(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSou
     has_unreachable = False
     for copy in sorted(filter(is_former_data, volume.copies), key=lambda copy: -copy.created_at):
         node = snapshot.node(copy.node_id)
-        is_with_volume = copy.node_id == volume.node_id
-        # A healthy cluster volume is restored only to give its data up.
-        was_given_up = volume.cluster is not None and not (copy.is_diverged or was_left_by_move(copy))
-        if node is None or is_with_volume or was_given_up or copy.state is CopyState.DISCARDING:
+        is_on_volume_node = copy.node_id == volume.node_id
+        # If a healthy cluster volume was restored, the user meant to abandon its previous data.
+        was_abandoned = volume.cluster is not None and not (copy.is_diverged or was_left_by_move(copy))
+        if node is None or is_on_volume_node or was_abandoned or copy.state is CopyState.DISCARDING:
             continue
         subject = f"the copy on node {node_name(node)}, with the writes from before it was {copy.reason}"
         if not is_lost(node):

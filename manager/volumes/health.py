@@ -13,13 +13,13 @@ from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, OperationKi
 DAY_SECONDS: Final = 86_400
 
 FIRST_BACKUP_DELAY_SECONDS: Final = 30.0
-"""Lets the other volumes of a set get their policies, so that one freeze covers them all."""
+"""Gives the other volumes of a set time to get their policies, so that they are all backed up together."""
 
 RETRY_SECONDS_MIN: Final = 60.0
 RETRY_SECONDS_MAX: Final = 3600.0
 
 OVERDUE_SECONDS: Final = 3600.0
-"""How late a backup may start. One that is running gets a day."""
+"""How late a backup may start before it is reported as overdue. A backup that is already running may take a day."""
 
 
 class BackupHealth(NamedTuple):

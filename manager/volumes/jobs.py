@@ -1,7 +1,8 @@
 """The volume jobs that a node has to do, derived from the store alone (pure).
 
-Jobs come from unfinished operations, and from the cleanup that volumes record: seals to lift, and copies to retire or
-to discard. A job's id contains its attempt, because an agent runs each id only once. results.py applies the results.
+Jobs come from unfinished operations, and from the cleanup that volume records list: volumes to unseal, and copies to
+retire or to discard. A move seals a volume on its source node so that no task can write to it there. A job's id
+contains its attempt number, because an agent runs each id only once. results.py applies the results.
 """
 
 from collections.abc import Iterator
@@ -45,7 +46,7 @@ class OperationJob(NamedTuple):
 
 
 class CleanupJob(NamedTuple):
-    """The job that lifts a seal has no `copy`. It is UNSEAL, or for a cluster volume ACTIVATE."""
+    """A job that retires or discards `copy`. Without one, it unseals the volume (ACTIVATE for a cluster volume)."""
 
     id: str
     action: "pb.VolumeJob.Action.ValueType"
@@ -59,7 +60,7 @@ def jobs_on(snapshot: Snapshot, node_id: str) -> tuple[pb.VolumeJob, ...]:
 
 
 def assigned_jobs(snapshot: Snapshot, node_id: str) -> Iterator[OperationJob | CleanupJob | PoolJob]:
-    """Yield the jobs whose results count."""
+    """Yield the node's jobs that are expected to report a result, which is all except the standby jobs."""
     operations = snapshot.found_by(VolumeOperation, "node", node_id)
     for operation in operations:
         if operation.retry.not_before or target_problem(snapshot, operation):
@@ -68,7 +69,7 @@ def assigned_jobs(snapshot: Snapshot, node_id: str) -> Iterator[OperationJob | C
         actions = operation_actions(operation, node_id) if is_cluster else [_action_on(operation, node_id)]
         for action in filter(None, actions):
             yield OperationJob(_job_id(operation.id, action, operation.retry.attempt), action, operation)
-    # The source keeps its data under the volume's name until the operation has succeeded, so that it can go back.
+    # The source keeps its data under the volume's name until the operation has succeeded, to allow a rollback.
     awaited_copy_ids = {part.old_copy_id for operation in operations for part in operation.volumes}
     # While a volume is being activated, its record names the destination, but its seal is on the source.
     activating = [operation for operation in operations if operation.phase is OperationPhase.ACTIVATING]
@@ -99,7 +100,7 @@ def target_problem(snapshot: Snapshot, operation: VolumeOperation) -> tuple[str,
     """Return the error and the remedy if the operation needs its backup target now, and cannot use it."""
     if not _needs_target(operation):
         return None
-    # Imported here, like below, because most clusters have no target.
+    # Imported lazily, because most clusters have no backup target.
     from pyswarm.common.restic.repository import parse_credentials
 
     name = operation.target

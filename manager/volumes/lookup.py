@@ -49,7 +49,7 @@ def one_volume(snapshot: Snapshot, name: str, node: str) -> ManagedVolume:
 
 
 def _named_node(snapshot: Snapshot, name: str, reference: str, nodes: Mapping[str, str]) -> str:
-    """Return the node's id. Nodes with the volume win, because a new node may reuse a removed node's hostname."""
+    """Return the node's id. Nodes with the volume are preferred: a new node may reuse a removed node's hostname."""
     matches = [id for id, known_name in nodes.items() if reference in (id, known_name)]
     if len(matches) > 1:
         raise InvalidArgument(
@@ -108,7 +108,7 @@ def removed_target_error(volume: ManagedVolume, backup: Backup) -> FailedPrecond
 
 
 def target_name_of(snapshot: Snapshot, volume: ManagedVolume) -> str:
-    """Return the target that has the volume's backups, as far as its record tells."""
+    """Return the target that has the volume's backups, according to its record."""
     return volume.policy.target or next((backup.target for backup in reversed(available_backups(snapshot, volume))), "")
 
 

@@ -1,7 +1,7 @@
 """The leader's loop for volumes: it commits the decisions of transitions.py, schedule.py and the planners.
 
-All timers follow from the store, so a new leader continues where the last one stopped. The loop never follows tasks,
-and in a cluster without volume records or backup targets it only waits for the first one.
+All timers follow from the store, so a new leader continues where the last one stopped. The loop does not watch
+tasks. In a cluster without volume records or backup targets, it is idle until the first one is created.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ LOG_INTERVAL_SECONDS: Final = 60.0
 """How often an unexpected error is logged while it lasts."""
 
 _Decide = Callable[..., Plan]
-"""Takes a snapshot and `now`."""
+"""A function that takes a snapshot and `now`, and returns a plan."""
 
 
 async def drive_volumes(store: Store, writer: Writer, clock: Clock, entropy: Entropy, pools: PoolReports) -> None:

@@ -1,7 +1,7 @@
 """The writes that move a volume operation from one phase to the next (pure).
 
 Each function returns one atomic plan for the operation and its volumes. transitions.py and results.py decide when.
-docs/reference/volumes.md draws the phases.
+docs/reference/volumes.md has a diagram of the phases.
 """
 
 from collections.abc import Iterable, Iterator
@@ -38,7 +38,7 @@ def enter(
 
 
 def commit(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Plan:
-    """Enter ACTIVATING: from this write on, the new copies are the volumes."""
+    """Enter ACTIVATING. This write is the commit point: from now on, the new copies hold the volumes' live data."""
     records = []
     for volume, record in records_of(snapshot, operation):
         if record.cluster is not None:
@@ -49,7 +49,7 @@ def commit(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
             old = new_copy(snapshot, volume.old_copy_id, operation.source_node_id, CopyState.RETIRING, reason, now=now)
             if snapshot.node(old.node_id) is None:
                 old = replace(old, node_name=record.node_name)
-            # A seal that an earlier move has left stays recorded, in case the volume has to go back.
+            # If an earlier move left the volume sealed, that stays recorded, in case this operation is reverted.
             record = with_copies(record, old)
         records.append(_relocate(snapshot, record, operation.destination_node_id, now=now))
     return enter(operation, OperationPhase.ACTIVATING, records, now=now)
@@ -67,7 +67,7 @@ def fail(
     """Abandon the operation in any phase, and record the cleanup that its nodes must do.
 
     The cleanup is stored with the volumes, so that it outlives the operation if a node is down.
-    `changed` has records with other changes for the same write.
+    `changed` are volume records that the caller has modified, to be included in the same write.
     """
     operation = replace(operation, error=error, remedy=remedy)
     message = f"{error}\n{remedy}".strip()

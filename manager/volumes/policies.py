@@ -82,14 +82,14 @@ def policy_changes(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], *
             yield Update(volume)
     for name, (policy, node_ids) in labelled.items():
         unrecorded = {id for id in node_ids if find_record(snapshot, name, id) is None}
-        # The history also has tasks on nodes whose data a slot has left behind.
+        # The task history also covers nodes that the slot has since left, so check where the volume is now.
         for node_id in sorted(unrecorded and unrecorded.intersection(nodes_with_volume(snapshot, name))):
             if operation_on(snapshot, name, node_id) is None:
                 yield write_of(snapshot, with_policy(record_for(snapshot, name, node_id), policy, now=now))
 
 
 def with_policy(volume: ManagedVolume, policy: BackupPolicy, *, now: float) -> ManagedVolume:
-    """Return the record with a policy. A new target is backed up to soon, and the old target's errors are cleared."""
+    """Return the record with a new policy. If the target changes, a backup is due soon and old errors are cleared."""
     if policy.target == volume.policy.target:
         return replace(volume, policy=policy)
     status = BackupStatus(volume.status.attempted_at, volume.status.succeeded_at)

@@ -31,7 +31,7 @@ SETS_PER_PLAN: Final = 16
 
 FIRST_TASK_SECONDS: Final = 1.0
 FIRST_TASK_POLL_SECONDS: Final = 0.05
-"""A service's first task is written just after its volumes, and the leader's volume loop does not follow tasks."""
+"""A service's first task is written just after its volumes, and the leader's volume loop does not watch tasks."""
 
 AFTER_RESTORE_SECONDS: Final = 600.0
 """After the managers are restored, how long the creation of volumes waits for nodes that are connecting."""
@@ -82,7 +82,11 @@ def plan_provisioning(
 
 
 def _is_waiting(user: VolumeUser) -> bool:
-    """A task that fits on no node is left to the scheduler, which notices new room without reading all tasks."""
+    """Whether a task of the slot is waiting for its volumes.
+
+    A task that fits on no node does not count. It is left to the scheduler, which notices free capacity without reading
+    all tasks.
+    """
     current = (task for task in user.tasks if task.spec_version == user.service.spec_version)
     pending = (task for task in current if task.state is TaskState.PENDING)
     return any(task_reason(task.status).code != ReasonCode.NO_SUITABLE_NODE for task in pending)
@@ -91,7 +95,10 @@ def _is_waiting(user: VolumeUser) -> bool:
 def _node_for(
     snapshot: Snapshot, nodes: ClusterNodes, whole_set: Sequence[ManagedVolume], failures: Sequence[VolumeOperation]
 ) -> Node | None:
-    """A set that already has data grows on that node, even a drained one: it can then move as a whole."""
+    """Choose the node for a set's new volumes.
+
+    If part of the set already has data, that node is used even if it is drained. The set can then move as a whole.
+    """
     node_ids = {volume.node_id for volume in whole_set if volume.node_id}
     if not node_ids:
         return nodes.choose(whole_set, failures=failures)
@@ -112,7 +119,10 @@ def _must_have_data(snapshot: Snapshot, volume: ManagedVolume, users: Sequence[V
 
 
 def _policy_changes(snapshot: Snapshot, now: float) -> Iterator[Change]:
-    """Derive backup policies and size jobs. A service's write has no clock, so it changes only the options."""
+    """Apply changed options to backup policies and size limits.
+
+    Writing a service changes only the options themselves, because that code has no access to the clock.
+    """
     for volume in snapshot.all(ManagedVolume):
         if volume.cluster is None or volume.cluster.is_removing:
             continue
@@ -154,10 +164,10 @@ def is_held(volume: ManagedVolume) -> bool:
 def hold_changes(
     snapshot: Snapshot, new_volumes: Iterable[ManagedVolume], pools: PoolReports, *, now: float
 ) -> Iterator[Change]:
-    """Hold the creation of a volume while a node may have an earlier one of that name, which the store lacks.
+    """Delay the creation of a volume while a node may have an earlier volume of that name that the store lacks.
 
-    Holds are stored, so that they outlast the leader and the scheduler can show them. cluster/reconcile.py records what
-    is found.
+    These holds are stored, so that they survive a change of leader and the scheduler can show them.
+    cluster/reconcile.py records the volumes that nodes report.
     """
     restored_at = 0.0 if snapshot.cluster is None else snapshot.cluster.restored_at
     is_just_restored = restored_at > 0 and abs(now - restored_at) < AFTER_RESTORE_SECONDS

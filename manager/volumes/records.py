@@ -63,7 +63,7 @@ def _ids_for(name: str, node_id: str) -> Iterator[str]:
 
 
 def with_current_node(snapshot: Snapshot, volume: ManagedVolume) -> ManagedVolume:
-    """Follow a node that was renamed, or that has joined again and is labelled as having its former volumes."""
+    """Update the record's node if it was renamed, or has rejoined and is labelled as having its old volumes."""
     node = data_node(snapshot, volume.node_id)
     return volume if node is None else replace(volume, node_id=node.id, node_name=node_name(node))
 
@@ -142,6 +142,6 @@ def with_comparison(operation: VolumeOperation, standby_node_id: str) -> VolumeO
 def starting(snapshot: Snapshot, operation: VolumeOperation, volumes: Sequence[ManagedVolume]) -> tuple[Change, ...]:
     """Return the changes that start an operation.
 
-    Unchanged records are written too, so that of two operations decided on one snapshot only one is committed.
+    Unchanged records are written too, so that two operations that were planned on the same snapshot conflict.
     """
     return (*(write_of(snapshot, volume) for volume in volumes), Create(operation))

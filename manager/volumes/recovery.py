@@ -1,7 +1,8 @@
 """End the volume operations that a restored cluster state contains (pure).
 
 The backup is older than what the surviving nodes have on disk, so an operation may have gone further than it shows.
-Recorded cleanup stays valid: a node retires into a copy's id only once, and an id that was discarded is never reused.
+The recorded cleanup jobs are still safe to run: a node retires data under a given copy id only once, and a discarded id
+is never reused.
 """
 
 from msgspec.structs import replace
@@ -25,9 +26,10 @@ _REMEDY = "Check where the volume's data is with `pyswarm volume ls --nodes` bef
 
 
 def end_after_cluster_restore(snapshot: Snapshot, *, now: float) -> Plan:
-    """Fail the operations that were not committed, which lifts their seals and discards their partial copies.
+    """Fail the operations that were not committed, which unseals their volumes and discards their partial copies.
 
-    A committed one continues: its record names the destination, where a task would start empty without the activation.
+    A committed operation continues. Its record already names the destination, where a task would start with an empty
+    volume if the copy were not activated.
     """
     plan = Plan(
         tuple(Update(new) for vol in snapshot.all(ManagedVolume) if (new := _cancel_deletions(snapshot, vol)) != vol)

@@ -62,7 +62,7 @@ def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, A
 def back_up(
     snapshot: Snapshot, volume: ManagedVolume, *, target: str, is_live: bool, now: float, new_id: NewId
 ) -> Plan:
-    """Back up the volume's whole set under one freeze, whatever targets the policies of its volumes name."""
+    """Back up all volumes of the set at the same moment, to one target, regardless of their own policies."""
     volumes = lookup.whole_set(snapshot, volume)
     lookup.check_available(snapshot, volumes)
     target = lookup.writable_target(snapshot, target or lookup.target_name_of(snapshot, volume)).id

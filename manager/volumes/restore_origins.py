@@ -1,4 +1,4 @@
-"""Find the backup, snapshot or retained copy to restore, and those of the same moment in the rest of a set (pure)."""
+"""Find the backup, snapshot or retained copy to restore, and the matching ones for the rest of its set (pure)."""
 
 import re
 from collections.abc import Sequence
@@ -82,7 +82,7 @@ def _counterparts(volume: ManagedVolume, origin: Origin, other: ManagedVolume) -
 
 
 def _retention_key(copy: VolumeCopy) -> tuple[float, str, bool]:
-    """Equal for the copies of a set that one write to the store has retained."""
+    """Return a key that is equal for the copies of a set that were retained in the same store write."""
     return copy.created_at, copy.reason, copy.is_diverged
 
 

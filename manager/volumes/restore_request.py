@@ -50,7 +50,11 @@ def restore(
     now: float,
     new_id: Callable[[], str],
 ) -> Plan:
-    """Restore the volume's set in place, or `only` the volume; or restore the volume beside its data as `new_name`."""
+    """Plan a restore.
+
+    By default, the volume's whole set is restored in place. With `only`, just this volume is restored. With `new_name`,
+    the data is restored into a new volume, and the original is not changed.
+    """
     decide = partial(
         _restore, volume, id=id, new_name=new_name, to_node=to_node, only=only, origin=origin, now=now, new_id=new_id
     )
@@ -200,7 +204,11 @@ def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], ori
 
 
 def _check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
-    """A copy can be restored only where it is, which is often a drained node. The volume can move on from there."""
+    """Check the destination node.
+
+    When an unusable volume is recovered from a copy, the node need not be able to run its tasks. A copy can be restored
+    only on its own node, which is often drained; the volume can be moved afterwards.
+    """
     is_rescue = bool(origin.node_id) and any(is_unusable(snapshot, vol) for vol in volumes)
     lookup.check_destination(snapshot, volumes, node_id, with_tasks=not is_rescue)
 

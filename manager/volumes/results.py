@@ -180,7 +180,7 @@ def _after_repository_job(
 
 
 def _within_limit(backups: Sequence[Backup]) -> tuple[Backup, ...]:
-    """Trim the list from the middle, because the last two days of a frequent schedule can fill it by themselves."""
+    """Trim the list from the middle, so that the recent backups of a frequent schedule do not push out all old ones."""
     by_priority = sorted(
         range(len(backups)), key=lambda index: (backups[index].is_protected, index < _OLDEST_BACKUPS_KEPT, index)
     )
@@ -207,7 +207,7 @@ def _after_activation(snapshot: Snapshot, operation: VolumeOperation, results: _
         elif result.has_replaced:
             copy = new_copy(snapshot, replaced_copy_id(operation, volume), node_id, CopyState.RETAINED, reason, now=now)
             record = with_copies(record, replace(copy, size_bytes=result.replaced_size_bytes))
-        # A seal that an earlier move has left is on the replaced data.
+        # If an earlier move left the volume sealed, that applied only to the data that has now been replaced.
         records.append(replace(record, sealed_by="", unseal_retry=JobRetry()))
     return enter(operation, OperationPhase.SUCCEEDED, records, now=now)
 
@@ -240,7 +240,7 @@ def after_snapshot(snapshot: Snapshot, operation: VolumeOperation, *, now: float
 
 
 def after_pool_job(job: PoolJob, retry: JobRetry | None) -> Plan:
-    """`retry` is None after a success."""
+    """Record the result of a pool job. `retry` is None if it succeeded."""
     volume, cluster = job.volume, cluster_of(job.volume)
     jobs = tuple(other for other in cluster.pending_jobs if other != job.pending)
     why = f"volume job {job.id}: {'done' if retry is None else retry.error}"

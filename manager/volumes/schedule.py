@@ -34,7 +34,7 @@ RECORDS_PER_PLAN_MAX: Final = 100
 
 
 def plan_schedule(snapshot: Snapshot, *, now: float, new_id: Callable[[], str]) -> Plan:
-    """Return the next changes and the time at which more is due. Call it again after committing any changes."""
+    """Return the changes that are due, and when to check again. Call it again after committing any changes."""
     if not snapshot.count("target") and not snapshot.count("volume"):
         return Plan()
     labelled = labelled_volumes(snapshot)

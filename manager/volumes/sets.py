@@ -57,7 +57,7 @@ def nodes_with_volume(snapshot: Snapshot, name: str) -> dict[str, str]:
 
 
 def volume_set(snapshot: Snapshot, name: str, node_id: str) -> tuple[str, ...]:
-    """Return the sorted names of the volumes on a node that shared mounts connect with `name`, including itself."""
+    """Return the sorted names of the volumes in the same set as `name` on a node, including `name` itself."""
     if (volume := find_cluster_volume(snapshot, name)) is not None:
         records = ClusterNodes(snapshot).records_of_set(name)
         return tuple(vol.name for vol in records if vol.node_id == volume.node_id)
@@ -130,9 +130,13 @@ def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_i
     """
     if volumes := _cluster_records(snapshot, names):
         nodes = ClusterNodes(snapshot)
-        rest = (snapshot.node(vol.node_id) for vol in nodes.records_of_set(volumes[0].name) if vol.name not in names)
-        if joined := next((node for node in rest if node and node.id != source_node_id and not is_lost(node)), None):
-            return "" if nodes.refusal(volumes, joined) else joined.id
+        other_volume_nodes = (
+            snapshot.node(vol.node_id) for vol in nodes.records_of_set(volumes[0].name) if vol.name not in names
+        )
+        if set_node := next(
+            (node for node in other_volume_nodes if node and node.id != source_node_id and not is_lost(node)), None
+        ):
+            return "" if nodes.refusal(volumes, set_node) else set_node.id
         return best.id if (best := nodes.choose(volumes)) else ""
     destinations = _Destinations(snapshot, names, source_node_id)
 
@@ -144,17 +148,17 @@ def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_i
         return bool(node.status.conditions), volumes, tasks, node.id
 
     others = sorted((node for node in snapshot.nodes() if node.id != source_node_id), key=rank)
-    with_set = [node for node in others if node.id in destinations.preferred and not is_lost(node)]
-    return next((node.id for node in with_set or others if not destinations.refusal(node.id)), "")
+    preferred = [node for node in others if node.id in destinations.preferred and not is_lost(node)]
+    return next((node.id for node in preferred or others if not destinations.refusal(node.id)), "")
 
 
 def relocated(snapshot: Snapshot, volume: ManagedVolume, node_id: str, *, now: float) -> ManagedVolume:
     """Return the record after the commit of a move or a restore that puts the volume on a node, perhaps the same."""
     # Data that a former node has since stored under this name is unrelated, and must not be relocated.
-    former = [
+    previous_node_ids = [
         id
         for id in volume.former_node_ids
-        if not any(volume.name in slot.volumes for slot in _slots_on(snapshot, id, with_arrivals=False))
+        if not any(volume.name in slot.volumes for slot in _slots_on(snapshot, id, include_relocated=False))
     ]
     # An earlier leader's clock may have been ahead of this one's.
     used_at = [placed_at(task) for task in snapshot.tasks_of_node(volume.node_id) if has_run(task)]
@@ -164,7 +168,7 @@ def relocated(snapshot: Snapshot, volume: ManagedVolume, node_id: str, *, now: f
         volume,
         node_id=node_id,
         node_name=volume.node_name if node is None else node_name(node),
-        former_node_ids=tuple(id for id in dict.fromkeys((*former, volume.node_id)) if id and id != node_id),
+        former_node_ids=tuple(id for id in dict.fromkeys((*previous_node_ids, volume.node_id)) if id and id != node_id),
         relocated_at=max(now, volume.relocated_at, *used_at),
     )
 
@@ -211,7 +215,7 @@ class _Destinations:
         return ""
 
     def _name_conflict(self, node_id: str) -> str:
-        """Data that no service uses may be displaced, and is kept as a copy. Data that is in use may not."""
+        """Return why a volume's name is taken on the node, or "". Unused data is no conflict: it is kept as a copy."""
         for service, slot in _users(self._snapshot, self._names, node_id):
             volume = min(slot.volumes.intersection(self._names))
             if not service.spec.mode.is_job:
@@ -233,22 +237,22 @@ def _users(snapshot: Snapshot, names: Collection[str], node_id: str) -> Iterator
                 yield service, slot
 
 
-def _slots_on(snapshot: Snapshot, node_id: str, *, with_arrivals: bool = True) -> Iterator[_SlotData]:
+def _slots_on(snapshot: Snapshot, node_id: str, *, include_relocated: bool = True) -> Iterator[_SlotData]:
     """Yield the slots with data on a node, including those whose data was moved here after they last ran."""
     node_ids = {node_id}
-    if with_arrivals:
+    if include_relocated:
         for record in snapshot.found_by(ManagedVolume, "node", node_id):
             node_ids.update(record.former_node_ids)
         homes = snapshot.all(VolumeHome)
         node_ids.update(home.node_id for home in homes if _current_node_id(snapshot, home.node_id) == node_id)
-    for ran_on in sorted(node_ids):
-        for service_name, slot, volumes, used_at in _uses_of(snapshot, ran_on):
+    for task_node_id in sorted(node_ids):
+        for service_name, slot, volumes, used_at in _uses_of(snapshot, task_node_id):
             nodes: dict[str, str] = {}
             for volume in (name for name in volumes if find_cluster_volume(snapshot, name) is None):
-                relocation = relocation_of(snapshot, volume, ran_on, used_at=used_at)
-                nodes[volume] = _current_node_id(snapshot, ran_on if relocation is None else relocation.node_id)
-            if here := frozenset(volume for volume, id in nodes.items() if id == node_id):
-                yield _SlotData(service_name, slot, here, frozenset(nodes.values()) - {node_id})
+                relocation = relocation_of(snapshot, volume, task_node_id, used_at=used_at)
+                nodes[volume] = _current_node_id(snapshot, task_node_id if relocation is None else relocation.node_id)
+            if volumes_here := frozenset(volume for volume, id in nodes.items() if id == node_id):
+                yield _SlotData(service_name, slot, volumes_here, frozenset(nodes.values()) - {node_id})
 
 
 def _uses_of(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, int, list[str], float]]:

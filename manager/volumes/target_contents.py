@@ -61,7 +61,7 @@ def _is_id(text: str) -> bool:
 
 
 def record_of(snapshot: Snapshot, volume: TargetVolume) -> ManagedVolume | None:
-    """Return None if the volume was removed or forgotten, or is being removed."""
+    """Return the volume's record, or None if the volume was removed or forgotten, or is being removed."""
     record = snapshot.find(ManagedVolume, volume.id)
     if record is None or record.name != volume.name or (record.cluster is not None and record.cluster.is_removing):
         return None
@@ -149,7 +149,7 @@ def record_protection(
 
 
 class RestoreDestination(NamedTuple):
-    """`node` selects among existing volumes of the name, and `is_cluster` is the driver of a new one."""
+    """Where to restore. `node` selects among existing volumes of this name; `is_cluster` sets a new one's driver."""
 
     name: str
     is_cluster: bool
@@ -175,7 +175,7 @@ def restore_from_target(
     if find_cluster_volume(snapshot, name) is not None or nodes_with_volume(snapshot, name):
         volume = _replaced_volume(snapshot, destination)
     elif destination.is_cluster:
-        # This stands for the removed volume, and is not stored. The new one gets an id and a repository of its own.
+        # A placeholder for the removed volume, which is not stored. The new volume gets its own id and repository.
         volume, new_name = ManagedVolume(source.id, name=name, cluster=ClusterVolume()), name
         to_node = to_node or _node_with_pool(snapshot, volume)
     elif to_node:

@@ -32,7 +32,7 @@ DOWN_GRACE_SECONDS: Final = 30.0
 """How long a node may be down before its operations fail. An agent's restart takes much less."""
 
 REVERT_SECONDS_MAX: Final = 60.0
-"""How long a failed move holds its tasks while it waits for the source to lift the seal."""
+"""How long a failed move keeps its tasks stopped while it waits for the source node to unseal the volume."""
 
 RETRY_SECONDS_MAX: Final = 300.0
 FINISHED_SECONDS: Final = 3600.0
@@ -50,7 +50,7 @@ _READING_KINDS: Final = (OperationKind.BACKUP, OperationKind.VERIFY, OperationKi
 
 
 def advance(snapshot: Snapshot, operation_id: str, *, leading_since: float, now: float) -> Plan:
-    """Return the operation's next step that needs no job's result.
+    """Return the operation's next step, if it does not have to wait for the result of a job.
 
     Time before `leading_since` does not count against a node, which had no leader to report to.
     """
@@ -103,9 +103,10 @@ def cancel(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
 
 
 def plan_takeover(snapshot: Snapshot, node_id: str, decide: Callable[[Snapshot], Plan], *, now: float) -> Plan:
-    """Plan a restore or a failover of a node's volumes. If it is lost, the operations that only read them fail at once.
+    """Plan a restore or a failover of a node's volumes.
 
-    `decide` must return only a new operation and the unchanged records that `records.starting` adds to it.
+    If the node is lost, its backups, verifications and snapshots in progress are failed in the same plan. `decide` must
+    return only the changes of `records.starting`: a new operation and its unchanged volume records.
     """
     failures = Plan()
     for operation in snapshot.found_by(VolumeOperation, "node", node_id) if is_lost(snapshot.node(node_id)) else ():
@@ -155,7 +156,7 @@ def unfinished_operations(snapshot: Snapshot) -> tuple[VolumeOperation, ...]:
 def destination_conflict(snapshot: Snapshot, operation: VolumeOperation) -> tuple[str, str] | None:
     """Return the error and the remedy if a volume's name is not free on the destination. Checked before the commit.
 
-    A RETIRE job takes whatever has the name on its node, so a volume must not arrive while one is outstanding.
+    A RETIRE job retires whichever volume has the name on its node, so the name must not be reused until it has run.
     """
     if is_cluster_operation(snapshot, operation):
         return _cluster_problem(snapshot, operation)  # a pool's copies are addressed by id, so names cannot collide
@@ -233,7 +234,8 @@ def _finish_stopping(snapshot: Snapshot, operation: VolumeOperation, leading_sin
         return enter(operation, OperationPhase.COPYING, now=now)
     if operation.kind is not OperationKind.MOVE:
         return commit(snapshot, operation, now=now)
-    # A record names one seal. If this move failed before its own SEAL job ran, an earlier seal would never be lifted.
+    # `sealed_by` holds only one operation id. If this move overwrote it and then failed before its own SEAL job ran,
+    # the volume would stay sealed forever, so wait until it has been unsealed.
     sealed = next((record for _, record in records_of(snapshot, operation) if record.sealed_by), None)
     if sealed is None:
         return enter(operation, OperationPhase.SEALING, now=now)

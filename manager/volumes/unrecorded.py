@@ -1,4 +1,4 @@
-"""Find the `local` volumes that services cannot reach, and that have no record: they were never backed up (pure)."""
+"""Find the `local` volumes that services cannot reach and that have no record, as they were never backed up (pure)."""
 
 from collections.abc import Iterator
 
@@ -17,7 +17,7 @@ from pyswarm.proto.model.volumes import ManagedVolume
 
 
 def unrecorded_volumes(snapshot: Snapshot) -> list[ManagedVolume]:
-    """Return records that are not stored, one for each volume."""
+    """Return a temporary record for each such volume. The records are not stored."""
     services = (service for service in snapshot.services() if is_pinned_to_data(snapshot, service))
     volumes = {volume.id: volume for service in services for volume in _volumes_of(snapshot, service)}
     return [vol for id, vol in volumes.items() if not snapshot.find(ManagedVolume, id) and is_unusable(snapshot, vol)]

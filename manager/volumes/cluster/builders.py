@@ -32,7 +32,7 @@ NewId = Callable[[], str]
 def new_cluster_volume(
     name: str, options: Mapping[str, str], labels: Mapping[str, str], now: float, new_id: NewId
 ) -> ManagedVolume:
-    """Raises InvalidArgument."""
+    """Return the record of a new cluster volume. Raises InvalidArgument for invalid options."""
     volume = ManagedVolume(new_id(), created_at=now, name=name, cluster=ClusterVolume(labels=dict(labels)))
     return with_options(volume, options, now)
 
@@ -42,8 +42,8 @@ def with_options(volume: ManagedVolume, options: Mapping[str, str], now: float) 
     cluster = cluster_of(volume)
     options = {key: value for key, value in sorted(options.items()) if value}
     parsed = cluster_options(options)
-    ordered_sizes = (cluster.ordered_limit_bytes, cluster.ordered_required_bytes)
-    if cluster.epoch and ordered_sizes != (parsed.limit_bytes, parsed.required_bytes):
+    requested_sizes = (cluster.ordered_limit_bytes, cluster.ordered_required_bytes)
+    if cluster.epoch and requested_sizes != (parsed.limit_bytes, parsed.required_bytes):
         volume = with_job(volume, PoolAction.CONFIGURE)
     volume = with_cluster(
         volume,
@@ -58,7 +58,7 @@ def with_options(volume: ManagedVolume, options: Mapping[str, str], now: float) 
 
 
 def marked_for_removal(volume: ManagedVolume) -> ManagedVolume:
-    """Order every node to delete its data of the volume. housekeeping.py deletes the record afterwards."""
+    """Add a job for every node to delete its data of the volume. housekeeping.py deletes the record afterwards."""
     node_ids = nodes_with_data(volume)
     volume = with_cluster(volume, is_removing=True, pending_jobs=())
     for node_id in sorted(node_ids):
@@ -107,7 +107,7 @@ def start_snapshot(
     label: str = "",
     reason: str = "",
 ) -> tuple[Change, ...]:
-    """Snapshot a set under one freeze. The snapshot has the same id in each volume."""
+    """Snapshot a set of volumes together while their tasks are frozen. The snapshot has the same id in each volume."""
     operation, id = new_operation(OperationKind.SNAPSHOT, new_id(), volumes, now=now), new_id()
     parts = tuple(replace(part, new_copy_id=id, backup_id=id) for part in operation.volumes)
     return starting(snapshot, replace(operation, volumes=parts, label=label, reason=reason), volumes)

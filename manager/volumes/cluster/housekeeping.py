@@ -61,7 +61,7 @@ def _is_standby_satisfied(snapshot: Snapshot, volume: ManagedVolume, pools: Pool
 
 
 def _expire_copies(volume: ManagedVolume, now: float) -> ManagedVolume:
-    """Of the copies that moves have left, keep only the last one, until it expires."""
+    """Discard the copies that moves have left behind, except the newest, which is kept until it expires."""
     copies = [copy for copy in volume.copies if copy.expires_at and copy.state is CopyState.RETAINED]
     if copies and now < copies[-1].expires_at:
         copies.pop()

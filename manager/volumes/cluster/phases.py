@@ -1,4 +1,4 @@
-"""What the commit, the success and the failure of an operation change in a cluster volume's record (pure).
+"""Update a cluster volume's record when an operation is committed, succeeds or fails (pure).
 
 ../phases.py writes these records together with the operation.
 """
@@ -74,7 +74,7 @@ def after_activation(
 def after_failure(
     snapshot: Snapshot, operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume, *, now: float
 ) -> ManagedVolume:
-    """`operation` still has the phase in which it failed."""
+    """Clean up after a failed operation. `operation.phase` is still the phase in which it failed."""
     node_id, is_move = operation.destination_node_id, operation.kind is OperationKind.MOVE
     if operation.kind is OperationKind.SNAPSHOT:
         if operation.reason == SCHEDULE_REASON:
@@ -95,7 +95,7 @@ def after_failure(
 def _undo_commit(
     snapshot: Snapshot, operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume, now: float
 ) -> ManagedVolume:
-    """The destination may have activated its copy, so that copy's epoch is never granted again."""
+    """Revert to the old copy. The destination may have activated the new one, so its epoch is never used again."""
     if part.source_volume_id:
         return marked_for_removal(volume)
     reason = f"an abandoned {operation.kind.name.lower()}"
@@ -112,5 +112,5 @@ def _undo_commit(
 
 
 def _reopen_source(operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume) -> ManagedVolume:
-    """Order the source to activate its copy again. The new epoch makes it refuse a SEAL job that arrives late."""
+    """Make the source node reactivate its copy. The new epoch makes that node refuse a SEAL job that arrives late."""
     return replace(with_next_epoch(volume, part.old_copy_id), sealed_by=operation.id, unseal_retry=JobRetry())

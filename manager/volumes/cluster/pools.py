@@ -16,7 +16,11 @@ LARGEST_MAX: Final = 3
 
 
 class PoolState(NamedTuple):
-    """One node's report. `version` is the store's version when it arrived; `previous_version` is the last one's."""
+    """One node's report.
+
+    `version` is the store's version when the report arrived, and `previous_version` is the same for the node's previous
+    report.
+    """
 
     volumes: Mapping[str, pb.PoolVolumeReport]
     available_bytes: int
@@ -27,7 +31,7 @@ class PoolState(NamedTuple):
     unrecorded_ids: frozenset[str] = frozenset()
     """The volumes that had no record when the report arrived. They may have been removed since the inspection."""
     forgotten_ids: frozenset[str] = frozenset()
-    """The subset that had no record at the previous report either."""
+    """The subset of `unrecorded_ids` that had no record at the previous report either."""
     usage: PoolUsage = PoolUsage()
     largest_ids: tuple[str, ...] = ()
     """The volumes that use the most space, largest first."""
@@ -41,7 +45,7 @@ class PoolReports:
     def __init__(self) -> None:
         self.by_node: dict[str, PoolState] = {}
         self._unrecorded: dict[str, dict[str, pb.PoolVolumeReport]] = {}
-        """By node id and name. It is replaced and never changed, because listings read it in another thread."""
+        """Reported volumes without a record, by node id and name. Never changed in place: another thread reads it."""
         self.since = 0.0
         """When this manager began to receive reports."""
 

@@ -43,7 +43,7 @@ from pyswarm.proto.model.volumes import (
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 COPIES_MAX: Final = 100
-"""The limit on the copies per record, and the records per node, that reports may add."""
+"""Reports may add at most this many copies to one volume record, and this many records for one node."""
 
 _EPOCH_MAX: Final = 2**62
 _ID: Final = re.compile(r"[0-9A-Za-z][0-9A-Za-z_-]{0,63}")
@@ -54,7 +54,7 @@ def apply_report(snapshot: Snapshot, node_id: str, pool: PoolState, *, now: floa
     why = f"the pool of node {name_of_node(snapshot, node_id)} differs from the records"
     if replacements := _replace_new_volumes(snapshot, node_id, pool, now):
         return Plan(tuple(replacements), why=why)
-    changes: list[Change] = [Create(volume) for volume in _forgotten_volumes(snapshot, node_id, pool, now)]
+    changes: list[Change] = [Create(volume) for volume in _recovered_records(snapshot, node_id, pool, now)]
     for id in sorted({*snapshot.ids_by(ManagedVolume, "node", node_id), *pool.volumes}):
         volume = snapshot.find(ManagedVolume, id)
         if volume is None or volume.cluster is None or volume.cluster.is_removing:
@@ -67,7 +67,7 @@ def apply_report(snapshot: Snapshot, node_id: str, pool: PoolState, *, now: floa
 def _replace_new_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> list[Change]:
     """Replace each new, still empty volume with the node's unrecorded volume of that name, keeping its options."""
     changes: list[Change] = []
-    for entry in _forgotten_entries(snapshot, pool):
+    for entry in _unrecorded_entries(snapshot, pool):
         new = find_cluster_volume(snapshot, entry.name)
         if new is None or not is_new(new) or current_operation(snapshot, new) or len(changes) >= RECORDS_PER_PLAN_MAX:
             continue
@@ -79,17 +79,17 @@ def _replace_new_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now:
     return changes
 
 
-def _forgotten_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> Iterator[ManagedVolume]:
+def _recovered_records(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> Iterator[ManagedVolume]:
     """Yield records for active copies that have none, so that a deploy does not put an empty volume in their place."""
     if not pool.forgotten_ids or not can_store(snapshot, ManagedVolume.__name__):
         return
     remaining = max(0, COPIES_MAX - len(snapshot.ids_by(ManagedVolume, "node", node_id)))
-    for entry in list(filter(_has_active_copy, _forgotten_entries(snapshot, pool)))[:remaining]:
+    for entry in list(filter(_has_active_copy, _unrecorded_entries(snapshot, pool)))[:remaining]:
         if not snapshot.ids_by(ManagedVolume, "volume", entry.name) and not nodes_with_volume(snapshot, entry.name):
             yield _record_from_report(snapshot, node_id, entry, now)
 
 
-def _forgotten_entries(snapshot: Snapshot, pool: PoolState) -> list[pb.PoolVolumeReport]:
+def _unrecorded_entries(snapshot: Snapshot, pool: PoolState) -> list[pb.PoolVolumeReport]:
     """Return the valid entries with data and without a record: one for each name, if possible an active one."""
     ids = (id for id in sorted(pool.forgotten_ids) if _ID.fullmatch(id) and snapshot.find(ManagedVolume, id) is None)
     by_name = {
@@ -101,7 +101,7 @@ def _forgotten_entries(snapshot: Snapshot, pool: PoolState) -> list[pb.PoolVolum
 
 
 def _record_from_report(snapshot: Snapshot, node_id: str, entry: pb.PoolVolumeReport, now: float) -> ManagedVolume:
-    """Build a record for reported data. It is in conflict: only the user knows whether the data is the latest."""
+    """Build a record for reported data. It is marked as a conflict: only the user knows if the data is the latest."""
     volume, node_name = ManagedVolume(entry.volume_id, created_at=now, name=entry.name), name_of_node(snapshot, node_id)
     data = f"its copy {entry.active_copy_id}" if _has_active_copy(entry) else "a standby or an old copy"
     cause = f"node {node_name} has {data}, but the managers had no record of the volume"
@@ -141,7 +141,10 @@ def _reconcile_volume(
 
 
 def _has_rejoined(snapshot: Snapshot, volume: ManagedVolume, entry: pb.PoolVolumeReport) -> bool:
-    """Whether a node has a removed node's writable copy. A node that is merely down may still write to its copy."""
+    """Whether the reporting node has the writable copy of a node that was removed.
+
+    It is not enough for the old node to be down, because it may still be writing to its copy.
+    """
     cluster = cluster_of(volume)
     is_current = cluster.epoch > 0 and (entry.active_copy_id, entry.epoch) == (cluster.copy_id, cluster.epoch)
     return is_current and snapshot.node(volume.node_id) is None
@@ -190,9 +193,9 @@ def _check_copies(
     cluster = cluster_of(volume)
     if entry.standby_epoch and node_id not in (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids):
         volume = with_replicas(volume, node_id)
-    present = {*entry.copy_ids, *entry.snapshot_ids}
+    reported_ids = {*entry.copy_ids, *entry.snapshot_ids}
     for copy in volume.copies:
-        if copy.node_id == node_id and copy.state is CopyState.RETAINED and copy.id not in present:
+        if copy.node_id == node_id and copy.state is CopyState.RETAINED and copy.id not in reported_ids:
             volume = without_copy(volume, copy.id)
     # A machine that was removed and has joined again has its copies under a new node id.
     on_current_nodes = {copy.id: copy for copy in volume.copies if snapshot.node(copy.node_id) is not None}
@@ -202,9 +205,9 @@ def _check_copies(
         if id == cluster.copy_id or len(volume.copies) >= COPIES_MAX or (stored and stored.node_id != node_id):
             continue
         copy = stored or new_copy(snapshot, id, node_id, CopyState.RETAINED, _UNRECORDED_REASON, now=now)
-        if (former := on_removed_nodes.get(id)) is not None:
-            copy = replace(copy, created_at=former.created_at, is_diverged=former.is_diverged)
-            copy = replace(copy, reason=former.reason, origin=former.origin)
+        if (old_copy := on_removed_nodes.get(id)) is not None:
+            copy = replace(copy, created_at=old_copy.created_at, is_diverged=old_copy.is_diverged)
+            copy = replace(copy, reason=old_copy.reason, origin=old_copy.origin)
         if id == entry.active_copy_id and copy.state is not CopyState.RETIRING:
             copy = replace(copy, state=CopyState.RETIRING, is_diverged=True, expires_at=0.0)
             if entry.epoch >= cluster.epoch:

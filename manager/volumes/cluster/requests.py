@@ -85,7 +85,7 @@ def create(
 def update(
     snapshot: Snapshot, volume: ManagedVolume, options: Mapping[str, str], *, version: int = 0, now: float
 ) -> Plan:
-    """Change the given options. Those on which a set must agree change for all its volumes."""
+    """Change the given options. Options that must be equal across a set of volumes are changed for the whole set."""
     lookup.check_not_removing(volume)
     if version and version != volume.version:
         raise OutOfSequence(f"volume {volume.name} is at version {volume.version}, not at {version}")
@@ -134,7 +134,7 @@ def remove(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
 
 
 def take_snapshot(snapshot: Snapshot, volume: ManagedVolume, *, label: str, now: float, new_id: NewId) -> Plan:
-    """Snapshot the volume's set under one freeze. The snapshot has the same id in each volume."""
+    """Snapshot all volumes in the set while their tasks are frozen. The snapshot has the same id in each volume."""
     _check_driver(volume, "snapshots")
     if label and not _LABEL.fullmatch(label):
         raise InvalidArgument(
@@ -191,7 +191,11 @@ def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, no
 
 
 def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds: float | None, now: float) -> None:
-    """A newer backup does not block a failover, because its target may be unreachable. The prompt mentions it."""
+    """Raise if a retained copy is newer than the standby.
+
+    A newer backup does not block a failover, because its target may be unreachable. The CLI's confirmation prompt
+    mentions such a backup.
+    """
     if age_seconds is None:
         return
     sources = data_sources(snapshot, volume, standby_at=now - age_seconds)
@@ -236,7 +240,7 @@ def _check_driver(volume: ManagedVolume, feature: str) -> None:
 def users_of_cluster_volume(snapshot: Snapshot, volume: ManagedVolume) -> list[Object]:
     """Return the services that mount the volume, then its tasks (unless its node is lost), then other dependents.
 
-    Unlike `Dependents.of_volume`, this knows the slots and the node.
+    Unlike `Dependents.of_volume`, this takes the services' slots and the volume's node into account.
     """
     names, node_id = [volume.name], volume.node_id
     tasks = () if is_lost(snapshot.node(node_id)) else tasks_using(snapshot, names, node_id)

@@ -28,7 +28,9 @@ SNAPSHOTS_PER_NODE_MAX: Final = 4
 RETRY_SECONDS: Final = 300.0
 
 PENDING_JOBS_MAX: Final = 100
-"""No snapshot is scheduled while a volume has this many jobs. Each expiry adds one if a node fails to delete."""
+"""No snapshot is scheduled while a volume has this many pending jobs. They pile up if a node fails to delete expired
+snapshots.
+"""
 
 
 def plan_snapshots(snapshot: Snapshot, *, now: float, new_id: NewId) -> Plan:
@@ -70,7 +72,7 @@ def next_snapshot_at(volume: ManagedVolume, *, now: float) -> float:
 def expired_snapshots(volume: ManagedVolume, reported_ids: Collection[str]) -> list[VolumeSnapshot]:
     """Return the scheduled snapshots that no rule keeps. Without a schedule, none expire.
 
-    `reported_ids` are those that the primary has. After a failover, the record also lists some that did not reach it.
+    `reported_ids` are the snapshots on the primary. After a failover, the record may list others that it lacks.
     """
     options, scheduled = cluster_options(cluster_of(volume).options), _scheduled(volume)
     if not options.snapshot_schedule or not set(reported_ids).issuperset(snap.id for snap in scheduled):
@@ -80,7 +82,7 @@ def expired_snapshots(volume: ManagedVolume, reported_ids: Collection[str]) -> l
 
 
 def _is_ready(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """A new snapshot comes before the expiry of an old one, so a volume may have one more than the limit."""
+    """Whether a scheduled snapshot can start. The limit may be exceeded by one, as old ones expire only afterwards."""
     return (
         is_healthy(snapshot, volume)
         and node_refusal(snapshot, volume) is None

@@ -48,7 +48,10 @@ def check_new_limit(volume: ManagedVolume, options: Mapping[str, str], pools: Po
 
 
 def limit_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec], pools: PoolReports) -> list[str]:
-    """Return warnings about too small limits in specs about to be written. The write cannot see pool reports."""
+    """Return warnings about limits that are too small in specs about to be written.
+
+    This is separate from the write's own checks, which have no access to pool reports.
+    """
     return [
         f"service {spec.name}: {problem}. Raise limit-bytes, or delete data."
         for spec in specs
@@ -58,19 +61,21 @@ def limit_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec], pools: Pool
 
 
 def _changed_limits(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[ManagedVolume, Mapping[str, str]]]:
-    """A write applies only the options that differ from those of the deployed service."""
+    """Yield each volume whose limit in the spec differs from that in the deployed service, with its new options."""
     deployed = snapshot.service_by_name(spec.name)
     for slot in range(1, slot_count(spec) + 1) if cluster_mounts(spec.task_template, spec.name, 1) else ():
-        former = {} if deployed is None else cluster_mounts(deployed.spec.task_template, spec.name, slot)
+        deployed_mounts = {} if deployed is None else cluster_mounts(deployed.spec.task_template, spec.name, slot)
         for name, mount in cluster_mounts(spec.task_template, spec.name, slot).items():
             options, volume = declared_options(mount), find_cluster_volume(snapshot, name)
-            former_limit = declared_options(former[name]).get("limit-bytes") if name in former else None
-            if volume is not None and options.get("limit-bytes") != former_limit:
+            deployed_limit = (
+                declared_options(deployed_mounts[name]).get("limit-bytes") if name in deployed_mounts else None
+            )
+            if volume is not None and options.get("limit-bytes") != deployed_limit:
                 yield volume, options
 
 
 def _limit_problem(volume: ManagedVolume, options: Mapping[str, str], pools: PoolReports) -> str:
-    """A limit that is raised is never a problem, even if it is still too small."""
+    """Describe a new limit that the volume already exceeds. Raising a limit is always allowed."""
     old_bytes, new_bytes = (cluster_options(opts).limit_bytes for opts in (cluster_of(volume).options, options))
     entry = pools.entry(volume, volume.node_id)
     if entry is None or not 0 < new_bytes <= entry.used_bytes or 0 < old_bytes <= new_bytes:

@@ -1,4 +1,4 @@
-"""Choose and replace the standby of each set, and choose the replica that a failover promotes (pure).
+"""Choose and replace the standby node of each set of volumes, and choose the replica that a failover promotes (pure).
 
 A replaced standby keeps its snapshots until housekeeping.py finds that they are no longer needed.
 """
@@ -30,7 +30,7 @@ from pyswarm.proto.model.states import Availability, NodeState
 from pyswarm.proto.model.volumes import ManagedVolume
 
 REPLACE_AFTER_SECONDS: Final = 300.0
-"""How long a standby may be down. A reboot should not cost a full transfer."""
+"""How long a standby may be down before it is replaced. Long enough that a reboot does not cause a full transfer."""
 
 
 def plan_standbys(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Plan:
@@ -63,13 +63,13 @@ def failover_node(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: P
 
 
 def cluster_set(snapshot: Snapshot, volume: ManagedVolume, users: ClusterUsers | None = None) -> list[ManagedVolume]:
-    """Return the volumes of its set that are on the same node, the volume itself first."""
+    """Return `volume`, followed by the other volumes of its set that are on the same node."""
     others = (find_cluster_volume(snapshot, name) for name in (users or ClusterUsers(snapshot)).set_of(volume.name))
     return [volume, *(vol for vol in others if vol and vol.id != volume.id and vol.node_id == volume.node_id)]
 
 
 def is_spread(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> bool:
-    """Whether a node satisfies `standby-spread`. If a node lacks the label, the two do not count as different."""
+    """Whether the node differs from the primary in the `standby-spread` label. False if either lacks the label."""
     label = cluster_options(cluster_of(volume).options).standby_spread.removeprefix("node.labels.")
     nodes = filter(None, map(snapshot.node, (volume.node_id, node_id)))
     return not label or len({node.spec.labels[label] for node in nodes if label in node.spec.labels}) == 2
@@ -98,7 +98,7 @@ class _StandbyChooser:
         snapshot = self._snapshot
         standbys = (snapshot.node(cluster_of(vol).standby_node_id) for vol in volumes)
         current = next((node for node in standbys if node is not None and node.id != volumes[0].node_id), None)
-        if current is not None and self._may_stay(volumes, current):
+        if current is not None and self._can_keep_standby(volumes, current):
             return current.id
         replica_ids, size_bytes = cluster_of(volumes[0]).replica_node_ids, sum(map(self._size_bytes, volumes))
 
@@ -115,7 +115,7 @@ class _StandbyChooser:
                 return node.id
         return "" if current is None else current.id
 
-    def _may_stay(self, volumes: Sequence[ManagedVolume], node: Node) -> bool:
+    def _can_keep_standby(self, volumes: Sequence[ManagedVolume], node: Node) -> bool:
         if node.status.state is not NodeState.READY:
             return self._now < max(node.status.changed_at, self._pools.since) + REPLACE_AFTER_SECONDS
         return self._is_suitable(volumes, node)

@@ -39,7 +39,7 @@ def with_cluster(volume: ManagedVolume, **fields: Any) -> ManagedVolume:
 
 
 def check_options_storable(snapshot: Snapshot, options: Mapping[str, str]) -> None:
-    """Raise NotUpgradedYet for an option that an older manager lacks: all its decisions on the volume would fail."""
+    """Raise NotUpgradedYet for an option that an older manager could not parse: it would fail on this volume."""
     for key in filter(options.get, SNAPSHOT_OPTIONS):
         if not can_store(snapshot, "ClusterVolume.snapshot_attempted_at"):
             raise NotUpgradedYet(f"the option {key} is not available until all managers are upgraded")
@@ -64,7 +64,7 @@ def has_failed_primary(snapshot: Snapshot, volume: ManagedVolume) -> bool:
 
 
 def may_fail_over(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """Whether the primary has failed, or there is a conflict, in which only a replica may have the latest epoch."""
+    """Whether a failover is allowed: the primary has failed, or there is a conflict (a replica may be the newest)."""
     return bool(cluster_of(volume).conflict) or has_failed_primary(snapshot, volume)
 
 
@@ -116,7 +116,10 @@ def with_job(volume: ManagedVolume, action: PoolAction, node_id: str = "", snaps
 
 
 def without_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: VolumeSnapshot) -> ManagedVolume:
-    """Drop a snapshot, and order the nodes to delete it, except those that were down before a scheduled one."""
+    """Remove a snapshot from the record, and add jobs for the nodes to delete it.
+
+    For a scheduled snapshot, nodes that have been down since before it was taken get no job.
+    """
     cluster = cluster_of(volume)
     volume = with_cluster(volume, snapshots=tuple(snap for snap in cluster.snapshots if snap != discarded))
     for node in filter(None, map(snapshot.node, (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids))):
@@ -126,7 +129,7 @@ def without_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: Volum
 
 
 def with_replicas(volume: ManagedVolume, *node_ids: str) -> ManagedVolume:
-    """Record that these nodes may have snapshots, and cancel DROP_REPLICA jobs. housekeeping.py decides again."""
+    """Record that these nodes may have snapshots. Cancels DROP_REPLICA jobs, which housekeeping.py may add again."""
     cluster = cluster_of(volume)
     replicas = {*cluster.replica_node_ids, *node_ids} - {"", volume.node_id, cluster.standby_node_id}
     jobs = tuple(job for job in cluster.pending_jobs if job.action is not PoolAction.DROP_REPLICA)
@@ -134,12 +137,12 @@ def with_replicas(volume: ManagedVolume, *node_ids: str) -> ManagedVolume:
 
 
 def with_standby(volume: ManagedVolume, node_id: str, *, now: float) -> ManagedVolume:
-    former_id = cluster_of(volume).standby_node_id
-    if node_id == former_id:
+    previous_id = cluster_of(volume).standby_node_id
+    if node_id == previous_id:
         return volume
-    return with_replicas(with_cluster(volume, standby_node_id=node_id, standby_since=now), former_id)
+    return with_replicas(with_cluster(volume, standby_node_id=node_id, standby_since=now), previous_id)
 
 
 def without_expiry(volume: ManagedVolume) -> ManagedVolume:
-    """Keep the old copies of moves, once it is no longer certain that the volume has all their writes."""
+    """Stop the copies that moves left behind from expiring, because the volume may lack some of their writes."""
     return replace(volume, copies=tuple(replace(copy, expires_at=0.0) for copy in volume.copies))

@@ -41,7 +41,7 @@ _ACTIVITIES: Final = {
 
 
 class VolumeProblem(NamedTuple):
-    """`cause` is a node's own text. It may name other stacks' volumes."""
+    """A problem of a volume. `cause` is error text from a node, which may mention other stacks' volumes."""
 
     kind: str
     message: str

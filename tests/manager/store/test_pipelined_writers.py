@@ -153,4 +153,4 @@ def test_pipelined_writers_end_where_the_model_does(data: st.DataObject) -> None
     found += running.count(running.behind)
     assert running.value == tally(state_objects(state))
     assert (running.behind, running.wanted) == (0, 0)
-    assert all(objects_tally == tally(state_objects(wanted)) for wanted, objects_tally in found)
+    assert all(objects_tally == tally(state_objects(at)) for at, objects_tally in found)
