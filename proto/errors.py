@@ -50,7 +50,7 @@ DISK_FULL_REMEDY: Final = (
 class Reason(StrEnum):
     """Distinguishes errors of one class, so that callers need not match their text.
 
-    A reason travels beside the `code`, as in `google.rpc.ErrorInfo`: released clients still get the class they know.
+    It is sent in addition to `code`, as in `google.rpc.ErrorInfo`, so older clients still get a class they know.
     """
 
     ALREADY_IN_CLUSTER = "already-in-cluster"

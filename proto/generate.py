@@ -30,7 +30,7 @@ def generate(package: Path = HERE) -> None:
     suffixes = ("_pb2.py", "_pb2.pyi") if plugins else ("_pb2.py",)
     outputs = [package / "v1" / (source.stem + ending) for source in sources for ending in suffixes]
     newest_source = max(source.stat().st_mtime for source in [*sources, Path(__file__)])
-    # A copy in a build may have been made by other tools, however new it is.
+    # Always regenerate in a build: its files may come from other versions of the tools, whatever their timestamps.
     if package != HERE or not all(file.exists() and file.stat().st_mtime >= newest_source for file in outputs):
         _run_protoc(sources, plugins, package / "v1")
 

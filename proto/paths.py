@@ -175,7 +175,7 @@ class NodePaths:
 
     @property
     def names_socket(self) -> Path:
-        """Where `pyswarm-names` hands its sockets to a new pyswarmd."""
+        """The socket through which `pyswarm-names` passes its listening sockets to a new pyswarmd."""
         return self.run / "names.sock"
 
     @property
@@ -197,7 +197,7 @@ class NodePaths:
 
     @property
     def engine_handover_socket(self) -> Path:
-        """Where `pyswarm-engine` hands its sockets to a new pyswarmd."""
+        """The socket through which `pyswarm-engine` passes its listening sockets to a new pyswarmd."""
         return self.run / "engine.sock"
 
     @property

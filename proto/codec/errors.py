@@ -67,8 +67,8 @@ _CLASS_OF_STATUS: Final[Mapping[int, type[SwarmError]]] = {
 
 MESSAGE_BYTES_MAX: Final = 4000
 REMEDY_BYTES_MAX: Final = 2000
-"""Encoded sizes. All metadata of a response must stay below gRPC's 8 KiB, or the status is lost at random. A message
-needs three bytes for each non-ASCII byte, and a remedy four bytes for every three.
+"""Limits on the encoded sizes. All metadata of a response must stay below gRPC's 8 KiB, or the status is lost at
+random. Percent-encoding triples each non-ASCII byte of a message, and base64 makes a remedy a third larger.
 """
 
 

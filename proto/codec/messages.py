@@ -5,12 +5,12 @@
 Fields are matched by name and checked against their annotations. The converter for a pair of classes is built once and
 cached. Building it fails if the two do not match, and a test builds it for every record of the model.
 
-Defaults: a message that is set is taken verbatim, so a 0 in it is a 0 even where the model's default is another number.
+Defaults: a message that is set is taken verbatim, so a 0 in it stays 0 even if the model's default is another number.
 A sub-message that is not set means the model's default (None where the record allows it). `to_message` therefore sets
 every sub-message.
 
 A release cannot decode a message with an enum value that it does not know, so one such value would break all its
-listings. An enum that was released therefore gains no value on the wire: see FLAGGED_VALUES.
+listings. New values are therefore never added to a released protobuf enum: see FLAGGED_VALUES.
 """
 
 from collections.abc import Callable, Mapping
@@ -178,9 +178,9 @@ def _check_single(path: str, annotation: Any, field: Any) -> None:
     elif issubclass(annotation, IntEnum):
         if field.enum_type is None:
             raise TypeError(f"{path}: the protobuf field is not an enum")
-        ours, theirs = set(map(int, sent_values(annotation))), {v.number for v in field.enum_type.values}
-        if ours != theirs:
-            raise TypeError(f"{path}: the numbers {sorted(ours ^ theirs)} are in one enumeration only")
+        model_numbers, wire_numbers = set(map(int, sent_values(annotation))), {v.number for v in field.enum_type.values}
+        if model_numbers != wire_numbers:
+            raise TypeError(f"{path}: the numbers {sorted(model_numbers ^ wire_numbers)} are in one enumeration only")
     elif field.type != getattr(field, _WIRE_TYPES[annotation]):
         raise TypeError(f"{path}: {annotation.__name__} does not match the protobuf field's type")
 
@@ -288,7 +288,7 @@ def _field_decoder(info: FieldInfo) -> _Decoder | None:
     if issubclass(annotation, IntEnum):
         return lambda message: annotation(read(message))
     if origin is UnionType:
-        # An `optional` field: absent is None, and a 0 that was sent is a 0.
+        # An `optional` field: None if it is absent, otherwise its value, even if that is 0.
         return lambda message: read(message) if message.HasField(name) else None
     return None
 

@@ -59,8 +59,8 @@ class Confinement(Struct, frozen=True, omit_defaults=True, gc=False):
     """A container's isolation settings.
 
     `device_rules` are lines of the devices cgroup ("c 42:* rmw"). `seccomp` is UNCONFINED or a profile as JSON,
-    `apparmor` UNCONFINED or a profile's name. With `own_paths`, the two path lists replace the defaults, even when they
-    are empty.
+    `apparmor` UNCONFINED or a profile's name. If `own_paths` is set, `masked_paths` and `read_only_paths` replace the
+    defaults, even when they are empty.
     """
 
     privileged: Annotated[bool, SpecField(AdminOnly("a privileged container gives access to the node"))] = False

@@ -36,7 +36,9 @@ class SpecField(NamedTuple):
     runtime: str = ""
     """The field of `ContainerConfig`, or of its mounts, that carries the setting and that an older runtime ignores."""
     guarded: bool = True
-    """From format 3 on: refuse an update by an older client that drops the field (common/specs/newer_fields.py)."""
+    """For fields added in format 3 or later: whether to refuse an update from an older client that would drop the field
+    (common/specs/newer_fields.py).
+    """
     label: str = ""
     """The field's name in that error message, if it differs from the Python name."""
     switch: str = ""
@@ -48,7 +50,7 @@ class SpecField(NamedTuple):
 
 Ordinary = Annotated[T, SpecField(OPERATOR)]
 ByValue = Annotated[T, SpecField(BY_VALUE)]
-"""Short forms for the fields that are as old as their record and need no feature."""
+"""Shorthand for fields that have existed since their record was introduced, and that need no node feature."""
 
 
 def declarations(record: type[Struct]) -> Mapping[str, SpecField]:

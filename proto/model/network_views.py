@@ -11,7 +11,10 @@ SLOT_WILDCARD = "*"
 
 
 class LocalNodeInfo(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A node's own role in the data path. `is_entry`: it accepts ingress connections for tasks on other nodes."""
+    """The receiving node's role in the data path.
+
+    `is_entry` means that it accepts ingress connections for tasks on other nodes.
+    """
 
     number: int = 0
     port: int = 0
@@ -36,7 +39,7 @@ class NetworkSettings(Struct, frozen=True, omit_defaults=True, gc=False):
     """A network's settings. An `mtu` of 0 means the largest that the nodes' links allow.
 
     With `subnet6`, every IPv4 address has an IPv6 address at the same offset in that subnet
-    (values/network_address.py). `is_local`: containers reach only those on their own node.
+    (values/network_address.py). If `is_local` is set, containers can only reach containers on the same node.
 
     `is_for_routes` marks the proxy's network: it has no DNS names, and only `is_proxy` endpoints may open connections.
     Its `is_encrypted` can change; all other settings are immutable.
@@ -77,7 +80,7 @@ class Endpoint(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkService(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A service on a network, identified by its id, even while it has no task. Without a `virtual_address` it is dnsrr.
+    """A service on a network, identified by its id, even while it has no task. In dnsrr mode it has no virtual IP.
 
     `ready_aliases` and `task_aliases` reserve those names for the service while no endpoint has them. The latter have
     `SLOT_WILDCARD` for whatever depends on the task. Older agents ignore both.
@@ -96,8 +99,9 @@ class NetworkService(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkViewUpdate(Struct, frozen=True, omit_defaults=True, gc=False):
-    """An update of a network: the full state if `settings` is set, otherwise a delta. `peers` have endpoints on it.
+    """An update of a network: the full state if `settings` is set, otherwise a delta.
 
+    `peers` are the nodes with endpoints on it. The `gone_` fields list the entries that were removed.
     `serving` and `leaving` are the addresses of known endpoints that have started or stopped serving.
     """
 
@@ -116,10 +120,10 @@ class NetworkViewUpdate(Struct, frozen=True, omit_defaults=True, gc=False):
 class Share(Struct, frozen=True, omit_defaults=True, gc=False):
     """How many tasks of one node serve a port that is published in ingress mode; 0 removes the share.
 
-    `has_ipv6`: their service is on a network with IPv6, so the port is published for IPv6 as well.
+    `has_ipv6` means that their service is on a network with IPv6, so the port is published for IPv6 as well.
 
     A node that uses Docker Engine has no tunnel or `Peer`: it takes connections at `engine_address` and `port`.
-    Older agents ignore that field, and with it the share.
+    Older agents do not know `engine_address`, and so ignore such a share.
     """
 
     protocol: str = ""
@@ -131,7 +135,7 @@ class Share(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class MeshViewUpdate(Struct, frozen=True, omit_defaults=True, gc=False):
-    """An update of the routing mesh, full or delta. `peers` are the native nodes that are entries or have shares."""
+    """A full or delta update of the mesh. `peers` are the native nodes that are entry nodes or have shares."""
 
     is_whole: bool = False
     shares: tuple[Share, ...] = ()

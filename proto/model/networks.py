@@ -43,7 +43,7 @@ class Subnet(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkSpec(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`driver` "" is overlay; with bridge, containers reach only those on their own node.
+    """An empty `driver` means overlay. With the bridge driver, containers can only reach others on the same node.
 
     `subnets` are the requested ones: at most one for IPv4 and one for IPv6. A network that is `config_only` has no
     containers: it holds subnets and options for the one that names it in `config_from`.
@@ -85,7 +85,7 @@ class NetworkReference(Struct, frozen=True, omit_defaults=True, gc=False):
     network_name: ByValue[str] = ""
     aliases: Ordinary[tuple[str, ...]] = ()
     options: Ordinary[Mapping[str, str]] = {}
-    """Nodes ignore them, so an operator may set any."""
+    """Nodes ignore these options, so an operator may set any of them."""
     ready_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
     """Names that resolve to the ready tasks, even if the service has a virtual IP."""
     task_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
@@ -104,7 +104,7 @@ class DataPath(Struct, frozen=True, omit_defaults=True, gc=False):
     """The address to which other nodes send this node's container traffic, and what its network stack supports.
 
     `mtu` is that of the link with `address`. `routed` are IPv4 networks that the machine has routes to. `public_key` is
-    WireGuard's, in base64; a node without one cannot encrypt. `lacks` explains why `has_overlay` is not set.
+    WireGuard's, in base64; a node without one cannot encrypt. If `has_overlay` is false, `lacks` says what is missing.
     """
 
     address: str = ""

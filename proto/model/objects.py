@@ -86,10 +86,11 @@ AS_SENT_BYTES_MAX = 8 * 1024
 
 
 class AsSent(Struct, frozen=True, omit_defaults=True, gc=False):
-    """How the Docker API request that last wrote a service differed from its spec, so that it can be echoed.
+    """How the Docker API request that last wrote a service differed from its spec, so that the API can echo it.
 
-    See engine/docker_json/docker_form.py. It applies while the spec has this hash, and managers only store it.
-    `left_out` has a bit for each default that was not sent; `kept` is JSON with the fields that have no effect.
+    See engine/docker_json/docker_form.py. It is valid as long as the spec has `spec_hash`. Managers store it without
+    reading it. `left_out` is a bit mask of the default values that the client did not send. `kept` is a JSON object
+    with the fields that the client sent but that have no effect.
     """
 
     spec_hash: bytes = b""
@@ -197,7 +198,7 @@ class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
     """The target ports that an update expects a new task to serve, because the task that it replaces did.
 
     `other_ports` are the further ports on which that task listened. While `is_held`, the agent keeps the new task
-    STARTING until it serves them all. `is_over`: the update continued without some of them.
+    STARTING until it serves them all. `is_over` means that the update stopped waiting for some of them.
     """
 
     ports: tuple[int, ...] = ()
@@ -209,7 +210,8 @@ class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
 class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """A task's observed state. `timestamp` is when `state` was set; `running_at` when a manager first saw it run, or 0.
 
-    `is_shut`: the task runs but is out of load balancing. `node_condition` is the type of the node condition that made
+    `is_shut` means that the task runs but has been taken out of load balancing.
+    `node_condition` is the type of the node condition that made
     the task fail, or "" if the node was not at fault. `host_ports` are the numbers that its node chose for the
     host-mode ports without a published number, in their order. `listeners` is None if its node does not report them.
     `reason` is the structured form of `err` or, without an error, of `message`.
@@ -298,7 +300,7 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
 
     @property
     def is_draining_connections(self) -> bool:
-        """Replaced, and running only for its open connections. Nothing waits for it to stop."""
+        """Whether the task was replaced and runs only until its connections close. Nothing waits for it to stop."""
         return (
             bool(self.drain_connections_until)
             and self.desired_state is TaskState.SHUTDOWN
@@ -332,9 +334,10 @@ class NodeDescription(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NodeStatus(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`has_left`: the node has left the cluster, and never comes back under this id.
+    """A node's status, as the managers observe it.
 
-    `is_restarting`: a manager's node has announced a restart of its daemons, and has not opened a session since.
+    `has_left` means that the node has left the cluster, and will never return under this id. `is_restarting` means that
+    a manager node has announced a restart of its daemons, and has not opened a session since.
     """
 
     state: NodeState = NodeState.UNKNOWN
@@ -418,7 +421,7 @@ class ExternalCA(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class RootRotation(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A root rotation in progress, with the CA that does not sign now.
+    """A root rotation in progress. The certificate and key are those of the CA that is not currently signing.
 
     In the trust phase that is the new CA. Afterwards it is the old one, which loses its keys in the retire phase.
     `skipped_node_ids` are the workers that the operator chose not to wait for while they are down.
@@ -552,7 +555,8 @@ class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
 class Network(Struct, frozen=True, omit_defaults=True, gc=False, tag="network"):
     """`subnets` are as allocated, with their gateways, IPv4 first. `vni` is only for display.
 
-    `is_going`: the network was removed, but its tasks are still stopping. It is not listed and cannot be attached.
+    `is_going` means that the network was removed, but its tasks are still stopping. Such a network is not listed, and
+    nothing can be attached to it.
     """
 
     id: str
@@ -584,7 +588,7 @@ class ClusterImage(Struct, frozen=True, omit_defaults=True, gc=False, tag="image
     """An image that nodes store for the cluster, so that it needs no registry. Its id is NAME:TAG@DIGEST.
 
     `keepers` are the nodes assigned to store it, and `holders` those that have confirmed it. `former_since` is when its
-    name moved to another image; this one stays while a service needs it.
+    tag was moved to another image, or 0. Such an image is kept as long as a service needs it.
     """
 
     id: str

@@ -99,7 +99,10 @@ class Proxy(Struct, frozen=True, omit_defaults=True, gc=False, tag="proxy"):
 
 
 class AcmeOrder(Struct, frozen=True, omit_defaults=True, gc=False):
-    """An order in progress, which any leader can complete. `is_untested`: it was placed though the self-test failed."""
+    """An ACME order in progress, which any leader can complete.
+
+    `is_untested` means that the order was placed even though the self-test failed.
+    """
 
     directory: str = ""
     url: str = ""
@@ -135,7 +138,7 @@ class HostCertificate(Struct, frozen=True, omit_defaults=True, gc=False, tag="ce
     order: AcmeOrder | None = None
     ordered_at: float = 0.0
     order_error: str = ""
-    """Why the last order failed, while `error` is the self-test's."""
+    """Why the last order failed, when `error` holds the error of the self-test instead."""
     unrouted_at: float = 0.0
     """When the host's last route was removed; 0 while it has one."""
 

@@ -357,7 +357,7 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     main_container: Annotated[str, SpecField(OPERATOR, since=3, agent="companions")] = ""
     """A name for the main container among its companions."""
     fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="fs_group")] = ""
-    """A numeric group that every container is in, and that may write to the volumes. A string, to tell 0 from unset."""
+    """A numeric group that every container is in, and that may write to the volumes. A string, as 0 differs from ""."""
 
 
 def containers_of(task: TaskSpec) -> tuple[ContainerSpec, ...]:

@@ -22,7 +22,7 @@ class BackupTarget(Struct, frozen=True, omit_defaults=True, gc=False, tag="targe
     """A location of restic repositories: `cluster`, and `volumes/NAME-ID` for each volume. Its id is its name.
 
     `credentials_secret` names the secret with the store's environment variables. The repositories' passwords are
-    derived from `key`, which never crosses the API. Nothing is written to a target that `is_paused`.
+    derived from `key`, which never crosses the API. Nothing is written to a paused target.
     """
 
     id: str
@@ -39,7 +39,7 @@ class BackupTarget(Struct, frozen=True, omit_defaults=True, gc=False, tag="targe
 class BackupPolicy(Struct, frozen=True, omit_defaults=True, gc=False):
     """Scheduled backups; there are none without a `target`. An empty `schedule` or `keep` means the default.
 
-    A policy that `is_from_labels` follows the volume's labels in a service; otherwise `volume update` has set it.
+    If `is_from_labels` is set, the policy comes from the volume's labels in a service; otherwise from `volume update`.
     """
 
     target: str = ""
@@ -50,7 +50,7 @@ class BackupPolicy(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Backup(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A restic snapshot. One that `is_live` was read while the volume was being written."""
+    """A restic snapshot. `is_live` means that it was taken without pausing the tasks that write the volume."""
 
     id: str = ""
     target: str = ""
@@ -84,8 +84,8 @@ class CopyState(IntEnum):
 class VolumeCopy(Struct, frozen=True, omit_defaults=True, gc=False):
     """Data that a move or a restore has replaced. It stays on its node until the user discards it.
 
-    Only a cluster volume's copy without unique writes has an `expires_at`. One that `is_diverged` may have writes that
-    were made after the data from which the volume has continued.
+    `expires_at` is set only for a cluster volume's copy that has no writes of its own. `is_diverged` means that the
+    copy may contain writes that the current volume lacks.
     """
 
     id: str = ""
@@ -120,7 +120,7 @@ class PendingJob(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class VolumeSnapshot(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A snapshot of a cluster volume. It follows the volume to other nodes. Only one that `is_scheduled` expires."""
+    """A snapshot of a cluster volume. It follows the volume to other nodes. Only scheduled snapshots expire."""
 
     id: str = ""
     label: str = ""
@@ -149,7 +149,7 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     """The primary's pool lacks `copy_id`."""
     pool_error: str = ""
     standby_group: str = ""
-    """Equal for the volumes of a set, which are replicated under one freeze."""
+    """Equal for the volumes of a set, which are snapshotted at the same moment for replication."""
     standby_since: float = 0.0
     replica_node_ids: tuple[str, ...] = ()
     """Nodes other than the primary and the standby that may still have snapshots."""
@@ -181,7 +181,8 @@ class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volu
     Local volumes of one name on different nodes are different records. What tasks wrote under this name on
     `former_node_ids` before `relocated_at` is now on `node_id`. `backups` lists the repository as the last backup or
     restore found it, oldest first. `verified_at` is when the last check of the repository ended, and `verify_error`
-    is why it failed. `sealed_by` is the id of a failed move whose seal the volume's node has not lifted yet.
+    is why it failed. `sealed_by` is the id of a failed move that sealed the volume against writes, until its node
+    has unsealed it.
     """
 
     id: str
@@ -217,10 +218,13 @@ class OperationKind(IntEnum):
 
 
 class OperationPhase(IntEnum):
-    """Backup, verify: RUNNING. Restore: FETCHING, STOPPING, ACTIVATING. Move: STOPPING, SEALING, COPYING, ACTIVATING.
+    """The phase of a volume operation. Each kind of operation goes through these phases:
 
-    Cluster volumes add: a move begins with FETCHING, while its tasks run. Snapshot: RUNNING. Failover: as a restore.
-    Create: STOPPING, COPYING, ACTIVATING. A verification begins with FETCHING if there is a standby to compare.
+    - backup, snapshot: RUNNING
+    - verify: RUNNING, preceded by FETCHING if there is a standby to compare
+    - restore, failover: FETCHING, STOPPING, ACTIVATING
+    - move: STOPPING, SEALING, COPYING, ACTIVATING; for a cluster volume, preceded by FETCHING while its tasks run
+    - create: STOPPING, COPYING, ACTIVATING
 
     The write that enters ACTIVATING is the commit: it relocates the volumes. Before it, a failure or a cancellation
     leads through REVERTING to FAILED, with the data where it was.

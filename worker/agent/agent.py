@@ -111,8 +111,10 @@ class Agent:
             {network_request_of(a): published_ports(a) if accepts_connections(a) else () for a in accepted}
         )
         await self._load_containers()
-        live = (task_id_of(id, container.config) for id, container in self._containers.items() if is_alive(container))
-        await self._context.task_volumes.keep_only({*live, *(task.task.id for task in accepted)})
+        live_task_ids = (
+            task_id_of(id, container.config) for id, container in self._containers.items() if is_alive(container)
+        )
+        await self._context.task_volumes.keep_only({*live_task_ids, *(task.task.id for task in accepted)})
         async with asyncio.TaskGroup() as group:
             self._group = group
             for task in accepted:
@@ -166,11 +168,11 @@ class Agent:
 
     def remove_leftovers(self, assigned_ids: Collection[str]) -> None:
         """Remove the task containers that belong to none of the assigned tasks."""
-        known_ids = {*assigned_ids, *self._controllers}
+        task_ids = {*assigned_ids, *self._controllers}
         leftovers: dict[str, list[str]] = {}
-        for container_id in sorted(set(self._containers) - known_ids):
+        for container_id in sorted(set(self._containers) - task_ids):
             config = self._containers[container_id].config
-            if "pyswarm.task" in config.labels and (task_id := task_id_of(container_id, config)) not in known_ids:
+            if "pyswarm.task" in config.labels and (task_id := task_id_of(container_id, config)) not in task_ids:
                 leftovers.setdefault(task_id, []).append(container_id)
         for task_id, container_ids in leftovers.items():
             self._require_group().create_task(self._remove_leftover(task_id, container_ids), name=f"leftover-{task_id}")

@@ -47,7 +47,7 @@ NOTHING_DECLARED = DeclaredNode()
 
 
 def declared_in(settings: NodeSettings, root: Path | None = None) -> DeclaredNode:
-    """If the settings list no GPU, use the GPUs detected under `root`."""
+    """Return what the settings declare about the node. If they list no GPU, use the GPUs detected under `root`."""
     generic, policy = settings.node_generic_resources, node_policy_in(settings)
     if root is not None and all(resource.kind != GPU for resource in generic) and _may_have_gpus(root):
         from pyswarm.common.node.device_files import offered_devices

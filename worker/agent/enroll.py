@@ -1,4 +1,4 @@
-"""Enrol this machine as a node: download the root CA, verify it against the token's digest, and get a key signed.
+"""Enroll this machine as a node: download the root CA, verify it against the token's digest, and get a key signed.
 
     echo '{"token": "SWMTKN-1-…", "remote": "10.0.0.1:2377"}' | python -m pyswarm.worker.agent.enroll --root ROOT
 

@@ -105,7 +105,7 @@ async def merge_logs(logs: Sequence[AsyncIterator[pb.LogMessage]], emit: Emit, *
     """Merge several logs by timestamp, holding one message of each in memory.
 
     A line waits until every other log has a later one, has ended, or has been idle for `idle_seconds`. The first line
-    after a pause also waits that long: an init container's last lines may be on their way.
+    after a pause also waits that long: an init container's last lines may still be in transit.
     """
     now = asyncio.get_running_loop().time
     changed = asyncio.Event()

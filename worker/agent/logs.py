@@ -25,7 +25,7 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 1.0
 MESSAGES_AHEAD_MAX = 2
-"""Messages of about 1 MiB each that are read ahead; a slow reader blocks the publisher, never the container."""
+"""How many messages, of about 1 MiB each, are read ahead. A slow reader blocks the publisher, never the container."""
 BATCH_LINES_MAX = 500
 """Maximum lines per message for managers or clients that process them one by one."""
 

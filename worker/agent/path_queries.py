@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import logs_pb2_grpc, needs_pb2
 log = get_logger(__name__)
 
 TIMEOUT_SECONDS = 3.0
-"""The longest that any manager waits for an answer."""
+"""The maximum time that a manager waits for an answer."""
 CONCURRENT_CHECKS_MAX = 8
 """A stat on a file system whose server is down blocks its thread until the server is back."""
 

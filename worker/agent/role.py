@@ -2,8 +2,8 @@
 
 The latest desired role is sent repeatedly until pyswarmd responds: a response can be lost although the change was made,
 and sessions end exactly when roles change, because managers stop then. For the same reason a node may miss a demotion
-that was reverted at once. It is therefore sent its promotion count: after another promotion its running manager is no
-longer a Raft member, and a new one has to join in its place.
+that was reverted at once. The managers therefore also send the node's promotion count. If that has increased, the
+running manager is no longer a Raft member, and a new one has to join in its place.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Turn probe results into conditions that do not flap (pure).
 
 A condition is raised once probes have found it continuously for a while, and cleared once they have not for a while.
-One that returns soon after it was cleared takes twice as long to clear each time.
+A condition that comes back soon after it was cleared takes twice as long to clear each time.
 """
 
 from collections.abc import Iterable, Mapping
@@ -49,7 +49,7 @@ class Tracked(Struct, frozen=True, kw_only=True):
     is_active: bool = False
     published_at: float = 0.0
     clear_seconds: float = 0.0
-    """0 until it has been active."""
+    """How long the condition must be absent before it is cleared; 0 if it has never been active."""
 
 
 def debounce(state: Mapping[str, Tracked], findings: Iterable[NodeCondition], *, now: float) -> dict[str, Tracked]:

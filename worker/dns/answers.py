@@ -89,24 +89,24 @@ def _resolve(client: Client, name: bytes) -> _Match | None:
 
 
 def _resolve_on(networks: Sequence[Network], name: bytes, stack: str) -> _Match | None:
-    named = _find_services(networks, name, stack)
+    service_match = _find_services(networks, name, stack)
     if (
-        named is None
+        service_match is None
         and name.startswith(_TASKS)
         and (task_services := _find_services(networks, name[len(_TASKS) :], stack))
     ):
         return _Match(task_services[0], _serving_addresses(*task_services))
-    if named is not None and named[1][0].stack == stack:
-        return _match_services(*named, name)
+    if service_match is not None and service_match[1][0].stack == stack:
+        return _match_services(*service_match, name)
     # A slot of the client's own stack that has no task must not resolve to another stack's.
-    if slot := _slot_services(networks, name, stack):
-        network, services = slot
+    if slot_match := _slot_services(networks, name, stack):
+        network, services = slot_match
         if all(service.stack == stack for service in services):
-            own = [e.address for e in network.containers_named(name) if network.stack_of(e) == stack]
-            return _Match(network, own, exists=bool(own))
-    if named is not None:
-        return _match_services(*named, name)
-    return _match_containers(networks, name, stack) or (slot and _Match(slot[0], [], exists=False))
+            own_stack_addresses = [e.address for e in network.containers_named(name) if network.stack_of(e) == stack]
+            return _Match(network, own_stack_addresses, exists=bool(own_stack_addresses))
+    if service_match is not None:
+        return _match_services(*service_match, name)
+    return _match_containers(networks, name, stack) or (slot_match and _Match(slot_match[0], [], exists=False))
 
 
 def _match_services(network: Network, services: Sequence[Service], name: bytes) -> _Match:
@@ -127,17 +127,17 @@ def _match_services(network: Network, services: Sequence[Service], name: bytes) 
 
 
 def _match_containers(networks: Sequence[Network], name: bytes, stack: str) -> _Match | None:
-    others = None
+    other_stack_match = None
     for network in networks:
         if endpoints := network.containers_named(name):
-            if own := [e.address for e in endpoints if network.stack_of(e) == stack]:
-                return _Match(network, own)
-            others = others or _Match(network, [e.address for e in endpoints])
-    return others
+            if own_stack_addresses := [e.address for e in endpoints if network.stack_of(e) == stack]:
+                return _Match(network, own_stack_addresses)
+            other_stack_match = other_stack_match or _Match(network, [e.address for e in endpoints])
+    return other_stack_match
 
 
 def _slot_services(networks: Sequence[Network], name: bytes, stack: str) -> tuple[Network, list[Service]] | None:
-    """Return the services that have a task alias which is `name` for some slot."""
+    """Return the services that have a task alias pattern which expands to `name` for some slot number."""
     if not (with_slots := [network for network in networks if network.wildcard_count]):
         return None
     patterns = (name[: number.start()] + SLOT_WILDCARD + name[number.end() :] for number in _NUMBER.finditer(name))
@@ -145,13 +145,13 @@ def _slot_services(networks: Sequence[Network], name: bytes, stack: str) -> tupl
 
 
 def _find_services(networks: Sequence[Network], name: bytes, stack: str) -> tuple[Network, list[Service]] | None:
-    others = None
+    other_stack_match = None
     for network in networks:
         if services := network.services_named.get(name):
-            if own := [service for service in services if service.stack == stack]:
-                return network, own
-            others = others or (network, services)
-    return others
+            if own_stack_services := [service for service in services if service.stack == stack]:
+                return network, own_stack_services
+            other_stack_match = other_stack_match or (network, services)
+    return other_stack_match
 
 
 def _serving_addresses(network: Network, services: Sequence[Service]) -> list[bytes]:

@@ -1,7 +1,8 @@
 """The worker's side of DNS: give `pyswarm-names` the node's records, and the containers that may query it.
 
-It answers no queries itself. pyswarmd runs the server from when the first container is admitted until the node has had
-no network for a while. The overlay provides the route to it and the namespace that it listens in.
+This module answers no queries itself. pyswarmd starts the server when the first container is registered, and stops it
+once the node has had no network for a while. The overlay provides the namespace that the server listens in and the
+route to it.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ from pyswarm.worker.network.views import Changes, Views
 T = TypeVar("T")
 
 IDLE_CHECK_SECONDS = 30.0
-"""The server stops at the second check that finds no network: a restart costs as much as ten container starts."""
+"""The server stops only after two checks find no network, because starting it costs as much as ten container starts."""
 
 REPAIR_SECONDS = 4.0
 
@@ -54,7 +55,7 @@ class DnsController:
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
         # The remaining attributes are only used in the thread.
         self._views: Views | None = None
-        self._admitted = admitted_in(paths.names_file)
+        self._clients = admitted_in(paths.names_file)
         self._file = Writer(paths.names_file, self._all_records)
         self._rate_limited_inode = 0
         """The inode of the overlay namespace that has the rate limit."""
@@ -88,7 +89,7 @@ class DnsController:
 
     async def repair(self) -> None:
         """Restore the table in the overlay namespace that limits each container's rate of queries."""
-        if self._admitted:
+        if self._clients:
             await self._in_thread(self._restore_rate_limit)
 
     async def stop_if_idle(self) -> None:
@@ -126,7 +127,7 @@ class DnsController:
         await self._activation.ensure_started()
 
     async def dismiss(self, container_id: str) -> None:
-        """Forget a container. One that started without a network queries its own servers again."""
+        """Unregister a container. If it started without a network, it goes back to querying its own DNS servers."""
         await self._in_thread(lambda: self._dismiss(container_id))
 
     async def close(self) -> None:
@@ -136,7 +137,7 @@ class DnsController:
 
     async def remove_everything(self) -> None:
         had_file = self._paths.names_file.exists()
-        await self._in_thread(self._admitted.clear)
+        await self._in_thread(self._clients.clear)
         await self._in_thread(lambda: self._reset(Views()))
         if had_file:
             await self._activation.withdraw()
@@ -148,7 +149,7 @@ class DnsController:
 
     def _reset(self, views: Views) -> None:
         self._views, self._idle_checks_left = views, 0
-        self._admitted = {id: entry for id, entry in self._admitted.items() if Path(entry.namespace).exists()}
+        self._clients = {id: entry for id, entry in self._clients.items() if Path(entry.namespace).exists()}
         self._file.close()
         self._write(())
 
@@ -165,14 +166,14 @@ class DnsController:
     def _admit(self, admitted: Admitted, redirects: Sequence[str] | None) -> None:
         if self._views is None or not self._views.networks:
             raise FailedPrecondition("this node has no network", remedy="Connect the container to one first.")
-        before = self._admitted.get(admitted.container_id)
+        before = self._clients.get(admitted.container_id)
         old_redirects = before.redirects if before is not None else ()
         admitted = admitted._replace(redirects=old_redirects if redirects is None else redirects)
         if servers := [IPv4Address(ip) for ip in admitted.redirects]:
             _run_in(Path(admitted.namespace), rules.redirect_table(IPv4Address(admitted.address), servers))
         elif old_redirects:
             _run_in(Path(admitted.namespace), rules.REMOVAL)
-        self._admitted[admitted.container_id] = admitted
+        self._clients[admitted.container_id] = admitted
         self._write([admitted])
         self._ensure_rate_limit()
 
@@ -194,11 +195,11 @@ class DnsController:
         log_restored([f"nftables table {_RATE_LIMIT_TABLE}"] if is_damaged else [], namespace="overlay")
 
     def _dismiss(self, container_id: str) -> None:
-        if (admitted := self._admitted.get(container_id)) is None:
+        if (admitted := self._clients.get(container_id)) is None:
             return
         if admitted.redirects and namespaces.is_pinned(Path(admitted.namespace)):
             _run_in(Path(admitted.namespace), rules.REMOVAL)
-        del self._admitted[container_id]
+        del self._clients[container_id]
         self._write([Dismissed(container_id)])
 
     def _write(self, changes: Iterable[Record]) -> None:
@@ -212,7 +213,7 @@ class DnsController:
     def _all_records(self) -> Iterator[Record]:
         assert self._views is not None, "nothing is written before `converge`"
         yield from entries.records_of_views(self._views)
-        yield from self._admitted.values()
+        yield from self._clients.values()
 
 
 def _run_in(namespace: Path, script: str) -> None:

@@ -1,8 +1,8 @@
 """Flood protection: keep one container from filling the UDP socket that all queries share.
 
-When the socket is full, the kernel drops every client's queries. So from when it is congested until it is empty again,
-a socket filter drops those of the busiest clients (socket(7), SO_ATTACH_FILTER). A client that waits for its answers
-never congests it.
+When the socket is full, the kernel drops every client's queries. So once it is congested, and until it is empty again,
+a socket filter drops the queries of the busiest clients (socket(7), SO_ATTACH_FILTER). A client that waits for its
+answers never congests it.
 """
 
 import array
@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterable
 
 CONGESTED_FRACTION = 1 / 8
-"""The fraction of the socket's buffer: a few thousand queries, which take at most 0.1 s to answer."""
+"""The socket counts as congested when its buffer is this full: a few thousand queries, or at most 0.1 s of work."""
 MUTED_MAX = 256
 COUNTED_MAX = 1_024
 """Beyond this the counts are halved, so that a client that starts flooding later is soon among the busiest."""

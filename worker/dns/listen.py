@@ -24,7 +24,7 @@ _IP_FREEBIND, _SO_RCVBUFFORCE = 15, 33
 
 
 def listen(paths: NodePaths) -> DnsSockets:
-    """Raises OSError."""
+    """Create the DNS and handover sockets. Raises OSError."""
     datagrams, listener = namespaces.within(paths.overlay_namespace, _bind_port_53)
     handover = socket.socket(socket.AF_UNIX)
     os.fchmod(handover.fileno(), 0o600)  # the file gets the socket's mode

@@ -19,7 +19,7 @@ from pyswarm.worker.dns.zone import Zone
 log = get_logger(__name__)
 
 SLACK_BYTES = 64 * 1024
-"""By how much the appended changes may exceed the initial snapshot."""
+"""The file is compacted when the appended changes exceed the size of the initial snapshot by this much."""
 
 
 class Writer:
@@ -124,7 +124,7 @@ class Reader:
 
 
 def admitted_in(path: Path) -> dict[str, records.Admitted]:
-    """Return the containers that a previous worker admitted, by id."""
+    """Return the containers that a previous worker registered as DNS clients, by id."""
     admitted: dict[str, records.Admitted] = {}
     if path.exists():
         with path.open("rb") as file:

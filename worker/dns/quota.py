@@ -4,9 +4,9 @@ from collections import Counter
 
 
 class Quota:
-    """Counts held slots: up to `per_client` each. Every client gets a few even when `total` are in use."""
+    """Limits each client to `per_client` slots. Once `total` slots are in use, each is limited to a few instead."""
 
-    FEW = 4
+    GUARANTEED_PER_CLIENT = 4
 
     def __init__(self, *, per_client: int, total: int) -> None:
         self._per_client, self._total = per_client, total
@@ -14,7 +14,7 @@ class Quota:
         self.taken = 0
 
     def acquire(self, source: str) -> bool:
-        if self._held[source] >= (self._per_client if self.taken < self._total else self.FEW):
+        if self._held[source] >= (self._per_client if self.taken < self._total else self.GUARANTEED_PER_CLIENT):
             return False
         self._held[source] += 1
         self.taken += 1

@@ -12,7 +12,11 @@ VERSION: Final = 1
 
 
 class Header(NamedTuple):
-    """The first line. The `whole_bytes` after it equal the final content of the file with id `continues`."""
+    """The first line of the file. It is followed by a snapshot of `whole_bytes` bytes.
+
+    After a compaction, `continues` is the id of the replaced file. A reader that has read all of that file already has
+    the same state, and can skip the snapshot.
+    """
 
     version: int
     id: str
@@ -51,7 +55,7 @@ class Endpoint(NamedTuple):
 
 
 class Admitted(NamedTuple):
-    """A container of this node, whose queries come from `address`. Only the worker uses `redirects`.
+    """Registers a container as a DNS client whose queries come from `address`. Only the worker uses `redirects`.
 
     `links` are pairs of an alias, visible only to this container, and the name of the container it refers to.
     """
@@ -74,6 +78,8 @@ class Gone(NamedTuple):
 
 
 class Dismissed(NamedTuple):
+    """Unregisters a DNS client."""
+
     container_id: str
 
 

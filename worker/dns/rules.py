@@ -14,7 +14,7 @@ PACKETS_PER_SECOND = 50_000
 
 
 def redirect_table(address: IPv4Address, servers: Sequence[IPv4Address]) -> str:
-    """Return the table of a container that started without a network, and still queries the `servers` it got then.
+    """Return a table that redirects queries for `servers` to our server, for a container that began with no network.
 
     The answer must appear to come from the queried server, which only connection tracking remembers.
     """

@@ -35,8 +35,10 @@ DEFAULT_POLICY = ForwardPolicy(0.3, 4.0, wire.SERVFAIL)
 SINGLE_LABEL_POLICY = ForwardPolicy(0.3, 2.0, wire.SERVFAIL)
 """A single-label name is most likely a service that does not exist yet."""
 SEARCH_DOMAIN_POLICY = ForwardPolicy(0.0, 0.25, wire.NXDOMAIN)
-"""For a local name with a search domain appended. A host of that name may exist, and the domain's server is close by.
-More likely, a resolver tries this name first and falls back to the local name after NXDOMAIN.
+"""For a local name with a search domain appended.
+
+Such a host may exist, and the domain's server is usually nearby. But more likely the resolver is only trying its search
+list, and will query the local name once it gets NXDOMAIN, so the timeout is short.
 """
 SEARCH_SECONDS = 1.0
 """For this long after an empty answer, the same question with a search domain counts as the resolver's next try."""

@@ -59,7 +59,7 @@ class HostResolver:
                 return
             self._file_version, text = version, self._path.read_text(errors="replace")
         except OSError:
-            self._file_version, text = None, ""  # the same default as the machine's own programs
+            self._file_version, text = None, ""  # fall back to localhost, as the C library does
         self.servers = parse_nameservers(text) or ["127.0.0.1"]
         self.search = [normalize_name(domain) for domain in search_domains(text)]
 

@@ -52,7 +52,7 @@ class Network:
         self.endpoints: dict[bytes, Endpoint] = {}
         self.services_named: dict[bytes, list[Service]] = {}
         self.endpoints_named: dict[bytes, Endpoint | dict[bytes, Endpoint]] = {}
-        """Nearly every name has one endpoint, which is stored directly: a dict for each would outweigh all the rest."""
+        """Nearly every name has one endpoint, which is stored directly: a dict for each would dominate memory use."""
         self.service_at: dict[bytes, Service] = {}
         self.serving: dict[str, set[bytes]] = {}
         """Addresses by service id."""
@@ -97,7 +97,7 @@ class Network:
 
 
 class Client(NamedTuple):
-    """A querying container: its networks in the order of their names, and its admission record."""
+    """A querying container: its networks in the order of their names, and its registration record."""
 
     networks: tuple[Network, ...]
     stack: str
@@ -114,8 +114,8 @@ class Zone:
         self._networks: dict[str, Network] = {}
         self._endpoints: dict[str, list[tuple[Network, Endpoint]]] = {}
         """By container id."""
-        self._admitted: dict[str, records.Admitted] = {}
-        self._admitted_at: dict[str, records.Admitted] = {}
+        self._registered: dict[str, records.Admitted] = {}
+        self._registered_by_address: dict[str, records.Admitted] = {}
         self._clients: dict[str, Client] = {}
 
     def apply(self, record: records.Record) -> None:
@@ -133,10 +133,10 @@ class Zone:
             case records.Gone():
                 self._drop(record)
             case records.Admitted():
-                self._dismiss(record.container_id)
-                self._admitted[record.container_id] = self._admitted_at[record.address] = record
+                self._unregister(record.container_id)
+                self._registered[record.container_id] = self._registered_by_address[record.address] = record
             case records.Dismissed():
-                self._dismiss(record.container_id)
+                self._unregister(record.container_id)
 
     def client(self, source: str) -> Client | None:
         """Return the client at an address, None if that is on no network of this node."""
@@ -149,16 +149,19 @@ class Zone:
 
     def _find(self, source: str) -> Client | None:
         address = IPv4Address(source).packed
-        admitted = self._admitted_at.get(source)
+        admitted = self._registered_by_address.get(source)
         endpoints = self._endpoints.get(admitted.container_id, []) if admitted is not None else []
         networks = {network for network, _ in endpoints}
         if not any(endpoint.address == address for _, endpoint in endpoints):
-            # It was not admitted with this address, or the managers have released the address while it still runs.
+            # It was not registered with this address, or the managers have released the address while it still runs.
             source_network = next((network for network in self._networks.values() if network.within(address)), None)
             if source_network is None:
                 return None
             if admitted is None and (endpoint := source_network.endpoints.get(address)) is not None:
-                admitted, endpoints = self._admitted.get(endpoint.container_id), self._endpoints[endpoint.container_id]
+                admitted, endpoints = (
+                    self._registered.get(endpoint.container_id),
+                    self._endpoints[endpoint.container_id],
+                )
             networks = {source_network, *(network for network, _ in endpoints)}
         return Client(
             tuple(sorted(networks, key=lambda network: network.suffix)),
@@ -202,14 +205,14 @@ class Zone:
             network.services_named.setdefault(name, []).append(service)
             _count_name(network, name, 1)
 
-    def _drop(self, gone: records.Gone) -> None:
-        network = self._networks[gone.network_id]
-        if gone.address:
-            self._drop_endpoint(network, IPv4Address(gone.address).packed)
-        elif gone.service_id:
-            _drop_service(network, gone.service_id)
+    def _drop(self, removal: records.Gone) -> None:
+        network = self._networks[removal.network_id]
+        if removal.address:
+            self._drop_endpoint(network, IPv4Address(removal.address).packed)
+        elif removal.service_id:
+            _drop_service(network, removal.service_id)
         else:
-            for endpoint in self._networks.pop(gone.network_id).endpoints.values():
+            for endpoint in self._networks.pop(removal.network_id).endpoints.values():
                 _remove_from_index(self._endpoints, endpoint.container_id, (network, endpoint))
 
     def _drop_endpoint(self, network: Network, address: bytes) -> None:
@@ -229,10 +232,10 @@ class Zone:
             if not serving:
                 del network.serving[endpoint.service_id]
 
-    def _dismiss(self, container_id: str) -> None:
-        before = self._admitted.pop(container_id, None)
-        if before is not None and self._admitted_at.get(before.address) is before:
-            del self._admitted_at[before.address]
+    def _unregister(self, container_id: str) -> None:
+        before = self._registered.pop(container_id, None)
+        if before is not None and self._registered_by_address.get(before.address) is before:
+            del self._registered_by_address[before.address]
 
 
 def normalize_name(name: str) -> bytes:

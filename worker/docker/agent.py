@@ -72,17 +72,17 @@ async def run_agent(
     """
     settings = load_startup_settings(paths, component="agent")
     node = require_engine_node(paths)
-    reports = _ProblemMerger(listener or FileListener(paths, node))
+    problems = _ProblemMerger(listener or FileListener(paths, node))
     client = EngineClient(node.engine_address)
     signals: dict[str, Signal] = {}
     try:
         async with asyncio.TaskGroup() as group:
             stop = group.create_task(_call(wait_for_stop), name="wait-for-stop")
             while not stop.done():
-                waiting = group.create_task(wait_for_engine(client, reports.engine_problem_changed), name="engine")
+                waiting = group.create_task(wait_for_engine(client, problems.engine_problem_changed), name="engine")
                 await asyncio.wait({waiting, stop}, return_when=asyncio.FIRST_COMPLETED)
                 if waiting.done():
-                    member = EngineMember(paths, settings, client, waiting.result(), files, reports, signals)
+                    member = EngineMember(paths, settings, client, waiting.result(), files, problems, signals)
                     await member.run_until(stop)
                 waiting.cancel()
     except ExceptionGroup as errors:
@@ -102,7 +102,7 @@ class EngineMember:
         client: EngineClient,
         info: EngineInfo,
         files: SecretFilesPort,
-        reports: "_ProblemMerger",
+        problems: "_ProblemMerger",
         foreign_signals: dict[str, Signal],
     ) -> None:
         # Read again: the list of managers may have changed since the process started.
@@ -112,7 +112,7 @@ class EngineMember:
         log.info("using Docker Engine", address=client.address, version=info.version, os=info.os_type)
         self._network = EngineNetwork(partial(container_address, client))
         self._journal = Journal(paths.worker / "tasks")
-        self._engine = EngineMonitor(client, info, reports.engine_problem_changed)
+        self._engine = EngineMonitor(client, info, problems.engine_problem_changed)
         runtime = EngineRuntime(
             client,
             info,
@@ -140,7 +140,7 @@ class EngineMember:
             agent=self._agent,
             reporter=reporter,
             runtime=runtime,
-            listener=reports,
+            listener=problems,
             describe=lambda: description,
             conditions=self._engine.conditions,
             problems=self._network.problems,

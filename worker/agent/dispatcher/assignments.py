@@ -36,17 +36,17 @@ KINDS: Final = tuple(member.name for member in pb.Assignment.DESCRIPTOR.oneofs_b
 """The assignment kinds that this node supports; it announces them when it opens a session."""
 
 
-def _content(payload: pb.Payload) -> bytes:
+def _payload_content(payload: pb.Payload) -> bytes:
     return Template(payload.data) if payload.is_template else payload.data
 
 
-def _held_volume(volume: pb.RetainedVolume) -> str | RequiredVolume:
+def _parse_retained_volume(volume: pb.RetainedVolume) -> str | RequiredVolume:
     return RequiredVolume(volume.service, volume.is_inherited) if volume.is_required else volume.service
 
 
 DEPENDENCY_PARSERS: Final[Mapping[str, Callable[[Any], object]]] = {
-    "payload": _content,
-    "volume": _held_volume,
+    "payload": _payload_content,
+    "volume": _parse_retained_volume,
     "image": lambda sources: sources,
     "logins": lambda image: tuple([from_message(login, Login) for login in image.logins]),
     "volume_job": lambda job: job,
@@ -86,7 +86,7 @@ def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
             network_updates[kind].append(item)
         else:
             needs[kind][item.id] = DEPENDENCY_PARSERS[kind](item)
-    is_complete, withdrawn = message.type == pb.AssignmentsMessage.COMPLETE, tuple(_withdrawn(message))
+    is_complete, withdrawn = message.type == pb.AssignmentsMessage.COMPLETE, tuple(_withdrawn_items(message))
     return AssignmentUpdate(
         is_complete=is_complete,
         tasks=tuple(tasks),
@@ -105,13 +105,14 @@ def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
 
 
 def _assigned(message: pb.AssignmentsMessage) -> Iterator[tuple[str, Any]]:
-    """Yield everything that is assigned with its kind."""
+    """Yield the kind and the message of each assigned item."""
     yield from (("payload", payload) for payload in message.payloads)
     yield from (("task", task) for task in message.update)
     for assignment in map(_unpacked, message.assigned):
         kind = assignment.WhichOneof("what")
         if kind is None:
-            # Managers send only kinds that this node announced. Tasks that need it are rejected for their spec.
+            # Managers send only kinds that this node has announced. A task that needs an unknown kind is rejected
+            # anyway, because its spec cannot be parsed.
             log.error("ignoring an assignment of a kind that this version does not support")
         else:
             yield kind, getattr(assignment, kind)
@@ -121,7 +122,7 @@ def _unpacked(assignment: pb.Assignment) -> pb.Assignment:
     return pb.Assignment.FromString(zlib.decompress(assignment.packed)) if assignment.packed else assignment
 
 
-def _withdrawn(message: pb.AssignmentsMessage) -> Iterable[tuple[str, str]]:
+def _withdrawn_items(message: pb.AssignmentsMessage) -> Iterable[tuple[str, str]]:
     yield from (("task", id) for id in message.remove_task_ids)
     yield from (("payload", id) for id in message.remove_payload_ids)
     yield from ((item.kind, item.id) for item in message.withdrawn)

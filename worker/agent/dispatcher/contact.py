@@ -1,6 +1,6 @@
-"""Track whether this node is connected to its managers, and why not.
+"""Track whether this node is connected to its managers, and if not, why.
 
-Users would miss a reason that is only in this daemon's log, so a lasting one is sent to pyswarmd for `pyswarm info`.
+A persistent problem is also sent to pyswarmd for `pyswarm info`, because users would miss it in this daemon's log.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from pyswarm.proto.errors import SwarmError
 log = get_logger(__name__)
 
 REPORT_DELAY_SECONDS = 3.0
-"""A short outage or a leader change is not reported."""
+"""How long a problem must last before it is reported, so that a short outage or a leader change is not."""
 
 REPEAT_SECONDS = 60.0
 """How often an ongoing problem is reported again: a restarted pyswarmd does not know it."""

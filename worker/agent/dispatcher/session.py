@@ -8,7 +8,7 @@ statuses and a COMPLETE set. The timeouts are defined in `common/heartbeat_timin
 The node's conditions are sent when a session opens, and after a change with the next report or an early heartbeat. A
 machine that is rejected as a clone of another node drops the tasks that it found on its disk.
 
-Each usage sample is sent once in a session, with the next heartbeat or report, and never causes a message.
+Each usage sample is sent once in a session, with the next heartbeat or report, and never in a message of its own.
 """
 
 import asyncio
@@ -63,8 +63,8 @@ request. When thousands of agents report at once, each then sends larger batches
 """
 
 START_SECONDS_MAX = 2.0
-"""A report waits for starting tasks for half the interval that the managers request, up to this limit. That saves a
-report and a write per task, and their RUNNING states need not wait a whole interval.
+"""A report is delayed while tasks are starting, by up to half the interval that the managers request and at most this
+long. That saves a report and a write per task, and their RUNNING states need not wait a whole interval.
 """
 
 REPORT_SECONDS = 60.0
@@ -79,8 +79,8 @@ TIME_REPORT_INTERVAL_SECONDS = 30.0
 """How often this machine's time is sent to the leader to detect drift, as long as the clock does not jump."""
 
 RECONNECT_SECONDS = 5.0
-"""For this long after a session, the next one is tried regardless of `wait_until_ready`. If only this machine's
-clock is wrong, the open connection still works, whereas a new one would not.
+"""For this long after a session ends, the next one is opened without calling `wait_until_ready`. If the certificate
+only looks expired because this machine's clock is wrong, the open connection still works.
 """
 
 T = TypeVar("T")

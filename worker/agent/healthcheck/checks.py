@@ -1,6 +1,6 @@
 """Start, stop and query the health check and the readiness check of one task's container.
 
-Both gate the start: a task is RUNNING once each has passed. After that, the health check decides whether it must be
+A task becomes RUNNING only once both have passed. After that, the health check decides whether it must be
 replaced, and the readiness check whether it gets new connections.
 """
 
@@ -19,7 +19,7 @@ Probe = Callable[[HealthConfig], Awaitable[ProbeResult | None]]
 
 
 class Checks:
-    """`image` is the HEALTHCHECK of the container's image, `shell` its SHELL."""
+    """The checks of one container. `image` is the HEALTHCHECK of its image, and `shell` is the image's SHELL."""
 
     def __init__(self, spec: ContainerSpec, image: HealthConfig, shell: Sequence[str] = ()) -> None:
         self._health_config = effective(spec.healthcheck, image, shell)

@@ -119,7 +119,7 @@ async def _within(timeout_seconds: float, probe: Awaitable[ProbeResult]) -> Prob
         return ProbeResult(passed=False, output=f"TLS error: {(error.reason or str(error)).lower().replace('_', ' ')}")
     except OSError as error:
         return ProbeResult(passed=False, output=_reason_of(error) or "the server closed the connection")
-    except Unavailable as error:  # Docker Engine is asked for the container's address
+    except Unavailable as error:  # on a Docker Engine node, looking up the container's address can fail
         log.debug("failed to open a socket for a health probe", reason=error.message)
         return None
 
@@ -178,7 +178,11 @@ async def _http_get(open_socket: SocketFactory, target: str, headers: Sequence[s
 
 
 def _http_request(path: str, host: str, headers: Sequence[str]) -> bytes:
-    """A header replaces the default of its name, and an empty one removes it. HTTP/1.1 requires exactly one Host."""
+    """Build a GET request.
+
+    A custom header replaces the default header of the same name, and one with an empty value removes it. HTTP/1.1
+    requires exactly one Host header.
+    """
     custom = [(name, value.strip()) for name, _, value in (header.partition(":") for header in headers)]
     names = {name.lower() for name, _ in custom}
     host = next((value for name, value in custom if name.lower() == "host" and value), host)

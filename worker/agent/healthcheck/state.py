@@ -55,7 +55,7 @@ def effective(spec: HealthConfig, image: HealthConfig, shell: Sequence[str] = ()
 
 
 def initial_health(started_at: float, *, was_passing: bool) -> Health:
-    """Return the initial health of a container; `was_passing`: it was healthy before the agent restarted."""
+    """Return a container's initial health. Set `was_passing` if it was healthy before the agent restarted."""
     return Health(HealthState.PASSING if was_passing else HealthState.STARTING, started_at, started_at)
 
 

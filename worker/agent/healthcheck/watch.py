@@ -41,7 +41,7 @@ class HealthWatch:
     ) -> None:
         self._member = member
         self._is_first_run = True
-        self._excused_probes: list[HealthConfig] = []
+        self._ignored_failures: list[HealthConfig] = []
         self._context = context
         self._record = record
         self._container = container
@@ -116,10 +116,10 @@ class HealthWatch:
         # A probe that overlapped a pause, such as a backup's freeze, may have timed out because of it.
         was_paused = self._container.pause_reports != pause_reports
         if result is not None and result.passed:
-            self._excused_probes = [probe for probe in self._excused_probes if probe != config]
-        elif result is not None and was_paused and config not in self._excused_probes:
-            # Excuse only one such failure in a row: a standby's snapshots may overlap every probe of a hung task.
-            self._excused_probes.append(config)
+            self._ignored_failures = [probe for probe in self._ignored_failures if probe != config]
+        elif result is not None and was_paused and config not in self._ignored_failures:
+            # Ignore only one such failure in a row: snapshots for a standby could overlap every probe of a hung task.
+            self._ignored_failures.append(config)
             return None
         return result
 

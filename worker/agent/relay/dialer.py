@@ -21,7 +21,7 @@ log = get_logger(__name__)
 INVITATIONS_QUEUED_MAX: Final = 1024
 
 IDLE_SECONDS: Final = 30.0
-"""An unused connection is closed after one to two such periods. Until then, new streams reuse it."""
+"""The interval between idle checks. A connection is closed once it has been unused for a whole interval."""
 
 _Key = tuple[str, Certificates]
 """A manager's address and our certificates: after a renewal, new streams get a new connection."""

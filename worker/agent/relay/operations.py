@@ -1,7 +1,7 @@
-"""Carry out a relayed request with the runtime's calls. The manager has checked the caller.
+"""Carry out a relayed request by calling the runtime. The manager has already authorized the caller.
 
-The agent sets the container itself and accepts only those of tasks: standalone containers are only accessible to root
-on the node.
+The agent fills in the container id itself, and accepts only containers that belong to tasks. Standalone containers are
+accessible only to root on the node.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -26,7 +26,7 @@ Inputs = AsyncIterator[pb.RelayInput]
 
 
 class Operations:
-    """`dial_again` serves another stream of the same manager, given its id."""
+    """`dial_again` opens another relayed stream to the same manager, given the stream's id."""
 
     def __init__(
         self, runtime: grpc.aio.Channel, *, allows_privileged: bool, dial_again: Callable[[str], None]

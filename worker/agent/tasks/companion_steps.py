@@ -31,7 +31,7 @@ class CompanionState(NamedTuple):
 
     @property
     def is_ready(self) -> bool:
-        """Whether it lets the task get connections."""
+        """Whether this companion is ready for the task to receive connections. An init container always is."""
         if not self.is_sidecar:
             return True
         return is_alive(self.container) and self.health is HealthState.PASSING and self.passes_readiness
@@ -53,9 +53,10 @@ def next_companion_step(
     companions: Sequence[CompanionState],
     has_rebooted: bool = False,
 ) -> CompanionStep:
-    """Return the next step. `step` is the one for the main container alone, given whether all sidecars are ready.
+    """Return the next step.
 
-    `has_rebooted`: the machine has restarted since the task was prepared.
+    `step` is what `next_step` chose for the main container, taking the sidecars' readiness into account. `has_rebooted`
+    is whether the machine has restarted since the task was prepared.
     """
     is_any_alive = any(is_alive(companion.container) for companion in companions)
     # The managers treat a final state as meaning that the task's volumes are free, so all containers must stop first.
@@ -112,7 +113,8 @@ def _sidecar_step(sidecar: CompanionState, *, has_successor_started: bool) -> St
         return Step.START_COMPANION
     if sidecar.health is HealthState.FAILING:
         return Step.STOP_SIDECAR
-    # A sidecar may need the main program, so the wait ends with its first failure, and readiness is never awaited.
+    # A sidecar may depend on the main container. To avoid a deadlock, stop waiting for it after its first failure, and
+    # never wait for its readiness check.
     is_awaited = sidecar.blocks_start and not has_successor_started and not sidecar.has_failed
     return Step.WAIT if is_awaited and sidecar.health is HealthState.STARTING else None
 

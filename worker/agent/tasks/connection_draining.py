@@ -1,4 +1,4 @@
-"""Keep a replaced task running until the proxy's connections to it, or a proxy's own, have closed.
+"""Keep a replaced task running until its connections have closed: those from the proxy or, for a proxy, from clients.
 
 The managers decide which tasks may do so (`manager/orchestrator/updates/connection_draining.py`).
 """

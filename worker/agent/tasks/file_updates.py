@@ -14,7 +14,7 @@ log = get_logger(__name__)
 
 
 class FileUpdater:
-    """One per task. `may_be_stale`: its files may differ from the versions that the managers sent."""
+    """Updates the files of one task. `may_be_stale` is set when they may differ from what the managers sent."""
 
     def __init__(self, context: TaskContext) -> None:
         self._context = context

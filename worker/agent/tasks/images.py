@@ -26,7 +26,11 @@ PROGRESS_BYTES_MIN = 100_000
 
 
 class PulledImage(Struct, frozen=True):
-    """`remark` describes a problem during the pull. `is_substitute`: it has the requested tag but another digest."""
+    """The result of a pull.
+
+    `remark` describes any problem during the pull. `is_substitute` means that a local image with the requested tag but
+    another digest is used instead.
+    """
 
     image: pb.Image
     remark: str = ""
@@ -190,7 +194,7 @@ class AssignedLogins:
     def __init__(self) -> None:
         self._logins: dict[str, tuple[Login, ...]] = {}
         self.is_complete = asyncio.Event()
-        """Clear while the agent resumes tasks from its journal, which holds no logins, and no manager has answered."""
+        """Unset after an agent restart until a manager has answered, because the journal stores no logins."""
         self.is_complete.set()
 
     def to_try(self, reference: str) -> tuple[Login, ...]:

@@ -46,7 +46,7 @@ class Accepted(Struct, frozen=True, omit_defaults=True):
     is_shut: bool = False
     """The task runs but failed its readiness check: it gets no connections, even after a restart of the agent."""
     boot: str = ""
-    """For a task with companions: the machine's identity when it was prepared, which changes with each boot."""
+    """For a task with companions: identifies the boot of the machine in which the task was prepared."""
 
 
 class _Line(Struct, frozen=True, omit_defaults=True):

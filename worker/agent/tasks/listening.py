@@ -79,8 +79,8 @@ class ListenerWatch:
         changed_at = now()
         while True:
             before = self._record.status.listeners
-            serves = before is not None and self._targets().issubset(before.ports)
-            await asyncio.sleep(watch_interval_seconds(now() - changed_at, serves=serves))
+            is_serving = before is not None and self._targets().issubset(before.ports)
+            await asyncio.sleep(watch_interval_seconds(now() - changed_at, is_serving=is_serving))
             if await self._poll() is not None and self._record.status.listeners is not before:
                 changed_at = now()
                 self._changed()
@@ -106,8 +106,8 @@ class ListenerWatch:
         return published_tcp_ports(accepted.ports).union(self._network.routed_ports(accepted.task.service_id), awaited)
 
 
-def watch_interval_seconds(unchanged_seconds: float, *, serves: bool) -> float:
-    if serves:
+def watch_interval_seconds(unchanged_seconds: float, *, is_serving: bool) -> float:
+    if is_serving:
         return min(max(unchanged_seconds, WATCH_SECONDS_MIN), WATCH_SECONDS_MAX)
     return min(max(unchanged_seconds / 10, UNSERVED_WATCH_SECONDS_MIN), UNSERVED_WATCH_SECONDS_MAX)
 

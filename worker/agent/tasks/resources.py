@@ -49,7 +49,7 @@ class Prepared(Struct, frozen=True):
     task_directory: str = ""
     containers: Mapping[str, pb.Container] = {}
     report_wait: Callable[[WaitReason], None] = lambda _: None
-    """Call it before a step that can block. If the step lasts, `service ps`, `why` and deploys show the reason."""
+    """Called before a step that can block. If the step is slow, `service ps`, `why` and deploys show the reason."""
 
 
 class TaskResource(Protocol):
@@ -65,7 +65,7 @@ class TaskResource(Protocol):
         """Add this resource to what has been prepared so far. Raises SwarmError or OSError if it is unavailable."""
 
     async def release(self, task_id: str) -> None:
-        """Release whatever exists of it."""
+        """Release this resource of a task, or whatever part of it exists."""
 
 
 class ImageResource:
@@ -291,7 +291,7 @@ def resource_kinds(context: TaskContext) -> tuple[TaskResource, ...]:
 
 
 class TaskResources:
-    """The resources of one task. `may_exist`: a previous agent may have prepared any of them."""
+    """The resources of one task. Set `may_exist` if a previous agent may have prepared any of them."""
 
     def __init__(
         self, task_id: str, kinds: Sequence[TaskResource], *, may_exist: bool, companion_ids: Sequence[str] = ()

@@ -46,8 +46,8 @@ def next_step(
     """Return the next step.
 
     `state` is the task's observed state, `container` its container if there is one, `must_release` whether it holds
-    resources that are released when it ends, `health` and `is_ready` the probe results, and `is_open` whether it gets
-    connections.
+    resources that are released when it ends, `health` and `is_ready` the probe results, and `is_open` whether its ports
+    are published.
     """
     if state.is_terminal:
         return Step.RELEASE if must_release else Step.WAIT

@@ -1,7 +1,7 @@
-"""Report what a task is waiting for, at a limited rate. The readers are in `rules/task_waits.py`.
+"""Report what a task is waiting for, at a limited rate. `rules/task_waits.py` interprets the reports.
 
-Every report is a Raft write, and thousands of nodes may pull at once. So a short wait is never reported, a long one
-less and less often, and all reports of a node become rarer the more of its tasks are waiting.
+Every report is a Raft write, and thousands of nodes may pull at once. A short wait is therefore never reported, and a
+long one is reported less and less often. The intervals also grow with the number of waiting tasks on the node.
 """
 
 import asyncio

@@ -17,7 +17,7 @@ class Reading(NamedTuple):
     stalled_seconds: tuple[float, ...] = ()
     """How long some process has waited for CPU, memory and I/O; empty if the kernel does not report it."""
     network_bytes: tuple[int, ...] = ()
-    """Received and sent; empty without a network namespace of its own."""
+    """The bytes received and sent; empty if the container has no network namespace of its own."""
 
 
 def container_reading(container: runtime_pb2.Container, stats: runtime_pb2.ContainerStats, *, at: float) -> Reading:
@@ -77,26 +77,26 @@ def task_row(window: Sequence[Reading], container: runtime_pb2.Container, *, oom
     )
 
 
-def combine_rows(one: TaskRow, other: TaskRow) -> TaskRow:
+def combine_rows(first: TaskRow, second: TaskRow) -> TaskRow:
     """Return the row for two containers of one task.
 
     They share a network namespace, so its traffic counts once. The task has a limit only if each container has one, and
     its pressure is the maximum of theirs.
     """
-    highest = TaskRow(*map(max, one, other))
+    highest = TaskRow(*map(max, first, second))
     return highest._replace(
-        cpu_cores=one.cpu_cores + other.cpu_cores,
-        memory_bytes=one.memory_bytes + other.memory_bytes,
-        oom_kills=one.oom_kills + other.oom_kills,
-        cpu_limit_cores=_total_limit(one.cpu_limit_cores, other.cpu_limit_cores),
-        memory_limit_bytes=_total_limit(one.memory_limit_bytes, other.memory_limit_bytes),
-        mean_cpu_cores=one.mean_cpu_cores + other.mean_cpu_cores,
-        mean_memory_bytes=one.mean_memory_bytes + other.mean_memory_bytes,
+        cpu_cores=first.cpu_cores + second.cpu_cores,
+        memory_bytes=first.memory_bytes + second.memory_bytes,
+        oom_kills=first.oom_kills + second.oom_kills,
+        cpu_limit_cores=_total_limit(first.cpu_limit_cores, second.cpu_limit_cores),
+        memory_limit_bytes=_total_limit(first.memory_limit_bytes, second.memory_limit_bytes),
+        mean_cpu_cores=first.mean_cpu_cores + second.mean_cpu_cores,
+        mean_memory_bytes=first.mean_memory_bytes + second.mean_memory_bytes,
     )
 
 
-def _total_limit(one: float, other: float) -> float:
-    return one + other if one and other else 0.0
+def _total_limit(first: float, second: float) -> float:
+    return first + second if first and second else 0.0
 
 
 def machine_usage(window: Sequence[Reading], disk: usage_pb2.DiskSpace | None) -> usage_pb2.MachineUsage:

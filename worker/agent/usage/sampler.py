@@ -99,7 +99,7 @@ class UsageSampler:
         earlier, self._tasks = self._tasks, {}
         rows: dict[str, TaskRow] = {}
         for stats in all_stats:
-            # A container that has stopped meanwhile has no figures, not even its memory limit.
+            # A container that has stopped meanwhile has no statistics, not even its memory limit.
             if (container := containers.get(stats.id)) is not None and stats.memory_limit_bytes:
                 window = extend_window(earlier.get(stats.id, ()), container_reading(container, stats, at=now))
                 self._tasks[stats.id] = window
