@@ -21,9 +21,7 @@ class VolumeUser(NamedTuple):
 
 
 def is_created(volume: ManagedVolume) -> bool:
-    """Whether a cluster volume has data in a pool. Until it does, `node_id` is the node with the `local` data to
-    convert.
-    """
+    """Whether a cluster volume has data in a pool. Until then, `node_id` is where its `local` data is, if any."""
     return volume.cluster is not None and volume.cluster.epoch > 0
 
 
@@ -72,10 +70,7 @@ class ClusterUsers:
         return tuple({user.service.id: user.service for user in self.of(*names)}.values())
 
     def set_of(self, name: str) -> tuple[str, ...]:
-        """Return the sorted names of all volumes that must be on the same node as `name`, including `name` itself.
-
-        Two volumes must be on the same node if one slot mounts both.
-        """
+        """Return the sorted names of `name` and all volumes that must be on its node because of shared slots."""
         if name not in self._by_volume:
             return self._unmounted_sets.get(name, (name,))
         names, frontier = {name}, {name}

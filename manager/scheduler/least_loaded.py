@@ -80,15 +80,13 @@ def place_least_loaded(
     """Place the tasks, book each placement in the table, and return the result for each task."""
     service_id = revision.service_id
     candidates = _candidate_nodes(revision, table, affinity_filter)
-    has_few_candidates = candidates is not None and len(candidates) <= FEW_NODES
+    has_few = candidates is not None and len(candidates) <= FEW_NODES
     node_count = len(table.nodes_of_service.get(service_id, ()))
-    is_wide = not has_few_candidates and node_count >= (WIDE_NODES if wide_nodes is None else wide_nodes)
+    is_wide = not has_few and node_count >= (WIDE_NODES if wide_nodes is None else wide_nodes)
     pool, unchecked = (
-        (None, ())
-        if has_few_candidates
-        else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
+        (None, ()) if has_few else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
     )
-    if candidates is not None and has_few_candidates:
+    if candidates is not None and has_few:
         distinct_ids = set(candidates)
     else:
         distinct_ids = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
@@ -170,12 +168,8 @@ def _candidate_nodes(
     """Return the ids of the nodes that constraints or affinities select, None if they do not narrow them down."""
     constraints = revision.task_template.placement.constraints
     candidates = table.index.candidates(constraints) if constraints else None
-    affinity_nodes = affinity_filter.candidate_nodes() if affinity_filter is not None else None
-    return (
-        candidates
-        if affinity_nodes is None or (candidates is not None and len(candidates) <= len(affinity_nodes))
-        else affinity_nodes
-    )
+    nearby = affinity_filter.candidate_nodes() if affinity_filter is not None else None
+    return candidates if nearby is None or (candidates is not None and len(candidates) <= len(nearby)) else nearby
 
 
 def _pool(

@@ -297,9 +297,7 @@ class NodeTable:
         return is_new and not self.penalties.revisions and (not self.failing or revision.id not in self.failing)
 
     def distinct_nodes(self, revision: Revision, now: float) -> set[str]:
-        """Return the nodes that must be ranked individually for a revision: those where its service runs or it has
-        failed.
-        """
+        """Return the nodes to rank individually for a revision: those where its service runs or it has failed."""
         if self.is_untried(revision):
             return set()
         return {*self.nodes_of_service.get(revision.service_id, ()), *self.failing_nodes(revision.id, now)}

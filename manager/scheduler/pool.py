@@ -68,9 +68,7 @@ class Pool:
             heapq.heappush(self._heap, self._entry(index))
 
     def load_decreased(self, node_id: str) -> None:
-        """Add an entry with the node's lower load, if it is in this pool. The old entry is corrected at the top of the
-        heap.
-        """
+        """Add an entry with the node's lower load, if it is in this pool. `emptiest` corrects the old entry."""
         index = bisect_left(self._ids, node_id)
         if index == len(self._ids) or self._ids[index] != node_id:
             return

@@ -258,9 +258,8 @@ def destination_of(
     allowed = [volume_node for volume_node, node in nodes.items() if satisfies(node, template.placement.constraints)]
     if allowed or (not nodes and (is_job or own is None)):
         return Destination(tuple(allowed or volume_nodes), is_required=bool(written))
-    # The constraints exclude every node with data. For a service this is deliberate, as with two databases that use one
-    # volume name. The same goes for a job that has run elsewhere before. But a new job must not succeed on an empty
-    # volume.
+    # The constraints exclude every node with data. That is deliberate for a service (two databases may use one volume
+    # name), and for a job that has run elsewhere before. But a new job must not succeed on an empty volume.
     is_restored = any(relocated_volumes(snapshot, volume) for volume in written)
     return Destination(tuple(nodes)) if (is_job or is_restored) and own is None and written else own_destination
 

@@ -158,9 +158,7 @@ class WriterTable:
     # -- tasks that wait
 
     def wait(self, task: Task, revision: Revision) -> None:
-        """Register a waiting task, to be woken when a writer of its storage ends or one of its volumes gets another
-        node.
-        """
+        """Register a task to be woken when a writer of its storage ends, or one of its volumes changes nodes."""
         self._stop_waiting(task.id)
         volumes = local_volumes(revision.task_template, revision.service_name, task.slot)
         claims = _as_writer(task, revision).claims
@@ -252,9 +250,7 @@ def _as_writer(task: Task, revision: Revision) -> Writer:
 
 
 def _cannot_report(snapshot: Snapshot, holder: Writer) -> bool:
-    """Whether the holder's node may never report that it has stopped: the node is lost, or too broken to have started
-    it.
-    """
+    """Whether the holder may never be reported as stopped: its node is lost, or too broken to have started it."""
     node, task = snapshot.node(holder.node_id), snapshot.task(holder.id)
     return is_lost(node) or (task is not None and cannot_have_started(task, node))
 

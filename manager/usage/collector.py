@@ -22,8 +22,7 @@ from pyswarm.manager.usage.summary import ServiceSummary, Steps, Summary, summar
 log = get_logger(__name__)
 
 REUSE_SECONDS_PER_TASK: Final = 0.0001
-"""How long a summary is reused, at most one sample period: 15 s for 150,000 tasks, and negligible in a small cluster.
-"""
+"""How long a summary is reused, up to one sample period: 15 s for 150,000 tasks, negligible in a small cluster."""
 
 
 class UsageCollector:

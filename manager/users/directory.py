@@ -93,9 +93,7 @@ class StoredUsers:
         return True
 
     async def _apply_committed(self) -> None:
-        """Return once this manager has applied all entries that are committed at the time of the call (Raft's
-        ReadIndex).
-        """
+        """Return once this manager has applied every entry that was committed before this call (Raft's ReadIndex)."""
         leadership = self._consensus.leadership
         if leadership.is_leader:
             await self._consensus.read_barrier()

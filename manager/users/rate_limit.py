@@ -19,8 +19,7 @@ BURST: Final = 100.0
 """Every command of a CI job requests a certificate, and many jobs may share an address."""
 
 MANAGER_COST: Final = 0.05
-"""The tokens that a request from another manager costs. A follower forwards for many addresses, and has limited each.
-"""
+"""The token cost of a request from another manager, which forwards for many addresses and has limited each one."""
 
 SOURCES_MAX: Final = 1024
 

@@ -100,11 +100,9 @@ class _MovePlanner:
     def plan(self, volumes: Sequence[ManagedVolume], reason: str) -> Plan:
         first, users = volumes[0], self._nodes.active_users(volumes)
         failures = self._failures.get(first.id, [])
-        tasks_to_move = _tasks_to_move(users) if reason == _REBALANCE else []
-        if failures and any(
-            task.move is not None and task.move.since <= failures[-1].created_at for task in tasks_to_move
-        ):
-            return _abandon_rebalance(tasks_to_move)
+        to_move = _tasks_to_move(users) if reason == _REBALANCE else []
+        if failures and any(task.move is not None and task.move.since <= failures[-1].created_at for task in to_move):
+            return _abandon_rebalance(to_move)
         if (due_at := retry_at(failures, now=self._now)) > self._now:
             return Plan(recheck_at=due_at)
         disrupted = [user.service for user in users if _is_running(user) and not user.service.spec.mode.is_job]
@@ -112,7 +110,7 @@ class _MovePlanner:
             return Plan()
         destination = self._nodes.choose(volumes, failures=failures, prefers_standby=reason != _REBALANCE)
         if destination is None:
-            return _abandon_rebalance(tasks_to_move)
+            return _abandon_rebalance(to_move)
         self._nodes.reserve(volumes, destination)
         self._moves_by_node[first.node_id] += 1
         self.started += 1
@@ -145,7 +143,7 @@ def _tasks_to_move(users: Sequence[VolumeUser]) -> list[Task]:
     return [task for user in users for task in user.tasks if task.move is not None]
 
 
-def _abandon_rebalance(tasks_to_move: Sequence[Task]) -> Plan:
+def _abandon_rebalance(to_move: Sequence[Task]) -> Plan:
     """Clear the tasks' requests to move. A rebalance is tried only once, and the tasks then stay where they are."""
-    changes = tuple(Update(replace(task, move=None)) for task in tasks_to_move)
+    changes = tuple(Update(replace(task, move=None)) for task in to_move)
     return Plan(changes, why="a rebalance of cluster volumes was given up" if changes else "")

@@ -82,11 +82,7 @@ def plan_provisioning(
 
 
 def _is_waiting(user: VolumeUser) -> bool:
-    """Whether a task of the slot is waiting for its volumes.
-
-    A task that fits on no node does not count. It is left to the scheduler, which notices free capacity without reading
-    all tasks.
-    """
+    """Whether a task waits for its volumes. One that fits on no node is left to the scheduler, which is cheaper."""
     current = (task for task in user.tasks if task.spec_version == user.service.spec_version)
     pending = (task for task in current if task.state is TaskState.PENDING)
     return any(task_reason(task.status).code != ReasonCode.NO_SUITABLE_NODE for task in pending)
@@ -95,10 +91,7 @@ def _is_waiting(user: VolumeUser) -> bool:
 def _node_for(
     snapshot: Snapshot, nodes: ClusterNodes, whole_set: Sequence[ManagedVolume], failures: Sequence[VolumeOperation]
 ) -> Node | None:
-    """Choose the node for a set's new volumes.
-
-    If part of the set already has data, that node is used even if it is drained. The set can then move as a whole.
-    """
+    """Choose the node for new volumes. If their set has data on a node, use that one, even if it is drained."""
     node_ids = {volume.node_id for volume in whole_set if volume.node_id}
     if not node_ids:
         return nodes.choose(whole_set, failures=failures)
@@ -119,10 +112,7 @@ def _must_have_data(snapshot: Snapshot, volume: ManagedVolume, users: Sequence[V
 
 
 def _policy_changes(snapshot: Snapshot, now: float) -> Iterator[Change]:
-    """Apply changed options to backup policies and size limits.
-
-    Writing a service changes only the options themselves, because that code has no access to the clock.
-    """
+    """Apply changed options to backup policies and sizes. Writing a service cannot do this, as it has no clock."""
     for volume in snapshot.all(ManagedVolume):
         if volume.cluster is None or volume.cluster.is_removing:
             continue

@@ -50,11 +50,7 @@ def restore(
     now: float,
     new_id: Callable[[], str],
 ) -> Plan:
-    """Plan a restore.
-
-    By default, the volume's whole set is restored in place. With `only`, just this volume is restored. With `new_name`,
-    the data is restored into a new volume, and the original is not changed.
-    """
+    """Restore the volume's set in place; with `only`, just this volume; with `new_name`, into a new volume."""
     decide = partial(
         _restore, volume, id=id, new_name=new_name, to_node=to_node, only=only, origin=origin, now=now, new_id=new_id
     )
@@ -204,11 +200,7 @@ def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], ori
 
 
 def _check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
-    """Check the destination node.
-
-    When an unusable volume is recovered from a copy, the node need not be able to run its tasks. A copy can be restored
-    only on its own node, which is often drained; the volume can be moved afterwards.
-    """
+    """When recovering from a copy, the node need not accept tasks: it is the only choice, and often drained."""
     is_rescue = bool(origin.node_id) and any(is_unusable(snapshot, vol) for vol in volumes)
     lookup.check_destination(snapshot, volumes, node_id, with_tasks=not is_rescue)
 

@@ -130,13 +130,9 @@ def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_i
     """
     if volumes := _cluster_records(snapshot, names):
         nodes = ClusterNodes(snapshot)
-        other_volume_nodes = (
-            snapshot.node(vol.node_id) for vol in nodes.records_of_set(volumes[0].name) if vol.name not in names
-        )
-        if set_node := next(
-            (node for node in other_volume_nodes if node and node.id != source_node_id and not is_lost(node)), None
-        ):
-            return "" if nodes.refusal(volumes, set_node) else set_node.id
+        homes = (snapshot.node(vol.node_id) for vol in nodes.records_of_set(volumes[0].name) if vol.name not in names)
+        if home := next((node for node in homes if node and node.id != source_node_id and not is_lost(node)), None):
+            return "" if nodes.refusal(volumes, home) else home.id
         return best.id if (best := nodes.choose(volumes)) else ""
     destinations = _Destinations(snapshot, names, source_node_id)
 

@@ -11,10 +11,7 @@ SLOT_WILDCARD = "*"
 
 
 class LocalNodeInfo(Struct, frozen=True, omit_defaults=True, gc=False):
-    """The receiving node's role in the data path.
-
-    `is_entry` means that it accepts ingress connections for tasks on other nodes.
-    """
+    """The receiving node's role. If `is_entry` is set, it accepts ingress connections for tasks on other nodes."""
 
     number: int = 0
     port: int = 0

@@ -99,10 +99,7 @@ class Proxy(Struct, frozen=True, omit_defaults=True, gc=False, tag="proxy"):
 
 
 class AcmeOrder(Struct, frozen=True, omit_defaults=True, gc=False):
-    """An ACME order in progress, which any leader can complete.
-
-    `is_untested` means that the order was placed even though the self-test failed.
-    """
+    """An ACME order that any leader can complete. `is_untested` means it was placed despite a failed self-test."""
 
     directory: str = ""
     url: str = ""

@@ -111,10 +111,8 @@ class Agent:
             {network_request_of(a): published_ports(a) if accepts_connections(a) else () for a in accepted}
         )
         await self._load_containers()
-        live_task_ids = (
-            task_id_of(id, container.config) for id, container in self._containers.items() if is_alive(container)
-        )
-        await self._context.task_volumes.keep_only({*live_task_ids, *(task.task.id for task in accepted)})
+        live_ids = (task_id_of(id, c.config) for id, c in self._containers.items() if is_alive(c))
+        await self._context.task_volumes.keep_only({*live_ids, *(task.task.id for task in accepted)})
         async with asyncio.TaskGroup() as group:
             self._group = group
             for task in accepted:

@@ -38,8 +38,7 @@ class Credentials:
         self._contact = contact
         self._is_renewed = asyncio.Event()
         self._installed = b""
-        """The installed certificate. It is cached so that the periodic check of its age works even if the disk fails.
-        """
+        """The installed certificate, cached so that the periodic check of its age works even if the disk fails."""
         self._update_lock = asyncio.Lock()
         """Held during a renewal and a change of the bundle, so that neither undoes the other."""
         self._clock = clock

@@ -34,34 +34,28 @@ class LeftBehindCheck:
 
     async def explain(self, problem: SwarmError) -> SwarmError:
         """Return the error to report when sessions keep failing: a missed root rotation if so, otherwise `problem`."""
-        node_certificates = self._certificates()
+        local = self._certificates()
         # A manager that rejects this node's certificate just closes the connection. The node then holds both roots.
-        if problem.remedy != OTHER_CLUSTER and len(roots_of(node_certificates.root)) == 1 and not self._is_left_behind:
+        if problem.remedy != OTHER_CLUSTER and len(roots_of(local.root)) == 1 and not self._is_left_behind:
             return problem
         error = left_behind_error()
         if self._clock.monotonic() >= self._check_at:
             self._check_at = self._clock.monotonic() + RECHECK_SECONDS
-            verdicts = set(
-                await asyncio.gather(*(_check_manager(address, node_certificates) for address in self._managers()))
-            )
+            verdicts = set(await asyncio.gather(*(_check_manager(address, local) for address in self._managers())))
             self._is_left_behind = verdicts - {None} == {True}
             if self._is_left_behind:
                 log.error(error.message, remedy=error.remedy)
         return error if self._is_left_behind else problem
 
 
-def is_left_behind(node_certificates: Certificates, *, manager_certificate: bytes, manager_bundle: bytes) -> bool:
+def is_left_behind(local: Certificates, *, manager_certificate: bytes, manager_bundle: bytes) -> bool:
     """Return whether this node and a manager of its cluster do not trust each other's root."""
-    is_same_cluster = (
-        identity_of(manager_certificate).cluster_id == identity_of(node_certificates.certificate).cluster_id
-    )
-    is_mutual = is_trusted(manager_certificate, node_certificates.root) and is_trusted(
-        node_certificates.certificate, manager_bundle
-    )
+    is_same_cluster = identity_of(manager_certificate).cluster_id == identity_of(local.certificate).cluster_id
+    is_mutual = is_trusted(manager_certificate, local.root) and is_trusted(local.certificate, manager_bundle)
     return is_same_cluster and not is_mutual
 
 
-async def _check_manager(api_address: str, node_certificates: Certificates) -> bool | None:
+async def _check_manager(api_address: str, local: Certificates) -> bool | None:
     """Return `is_left_behind` for one manager, or None if no manager answers at the address."""
     # Imported late: a healthy node never needs it.
     from pyswarm.worker.agent.enroll import download_bundle, presented_certificate, split_address
@@ -70,7 +64,7 @@ async def _check_manager(api_address: str, node_certificates: Certificates) -> b
     try:
         presented = await asyncio.to_thread(presented_certificate, *split_address(address), address)
         bundle = await download_bundle(address, presented)
-        return is_left_behind(node_certificates, manager_certificate=presented, manager_bundle=bundle.encode())
+        return is_left_behind(local, manager_certificate=presented, manager_bundle=bundle.encode())
     except SwarmError as error:
         log.debug("failed to ask a manager for its root CA", manager=address, reason=error.message)
         return None

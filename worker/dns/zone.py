@@ -158,10 +158,8 @@ class Zone:
             if source_network is None:
                 return None
             if admitted is None and (endpoint := source_network.endpoints.get(address)) is not None:
-                admitted, endpoints = (
-                    self._registered.get(endpoint.container_id),
-                    self._endpoints[endpoint.container_id],
-                )
+                admitted = self._registered.get(endpoint.container_id)
+                endpoints = self._endpoints[endpoint.container_id]
             networks = {source_network, *(network for network, _ in endpoints)}
         return Client(
             tuple(sorted(networks, key=lambda network: network.suffix)),

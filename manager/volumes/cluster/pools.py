@@ -16,11 +16,7 @@ LARGEST_MAX: Final = 3
 
 
 class PoolState(NamedTuple):
-    """One node's report.
-
-    `version` is the store's version when the report arrived, and `previous_version` is the same for the node's previous
-    report.
-    """
+    """One node's report. `version` and `previous_version` are the store's when it and the prior report arrived."""
 
     volumes: Mapping[str, pb.PoolVolumeReport]
     available_bytes: int

@@ -141,10 +141,7 @@ def _reconcile_volume(
 
 
 def _has_rejoined(snapshot: Snapshot, volume: ManagedVolume, entry: pb.PoolVolumeReport) -> bool:
-    """Whether the reporting node has the writable copy of a node that was removed.
-
-    It is not enough for the old node to be down, because it may still be writing to its copy.
-    """
+    """Whether the report has a removed node's writable copy. A node that is only down may still be writing."""
     cluster = cluster_of(volume)
     is_current = cluster.epoch > 0 and (entry.active_copy_id, entry.epoch) == (cluster.copy_id, cluster.epoch)
     return is_current and snapshot.node(volume.node_id) is None

@@ -191,11 +191,7 @@ def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, no
 
 
 def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds: float | None, now: float) -> None:
-    """Raise if a retained copy is newer than the standby.
-
-    A newer backup does not block a failover, because its target may be unreachable. The CLI's confirmation prompt
-    mentions such a backup.
-    """
+    """Raise if a retained copy is newer than the standby. A newer backup may be unreachable, so the CLI only warns."""
     if age_seconds is None:
         return
     sources = data_sources(snapshot, volume, standby_at=now - age_seconds)

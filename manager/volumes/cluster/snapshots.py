@@ -28,9 +28,7 @@ SNAPSHOTS_PER_NODE_MAX: Final = 4
 RETRY_SECONDS: Final = 300.0
 
 PENDING_JOBS_MAX: Final = 100
-"""No snapshot is scheduled while a volume has this many pending jobs. They pile up if a node fails to delete expired
-snapshots.
-"""
+"""No snapshot is scheduled while a volume has this many jobs, which pile up if a node fails to delete snapshots."""
 
 
 def plan_snapshots(snapshot: Snapshot, *, now: float, new_id: NewId) -> Plan:

@@ -48,10 +48,7 @@ def check_new_limit(volume: ManagedVolume, options: Mapping[str, str], pools: Po
 
 
 def limit_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec], pools: PoolReports) -> list[str]:
-    """Return warnings about limits that are too small in specs about to be written.
-
-    This is separate from the write's own checks, which have no access to pool reports.
-    """
+    """Return warnings about limits in these specs that are too small. The write itself cannot see pool reports."""
     return [
         f"service {spec.name}: {problem}. Raise limit-bytes, or delete data."
         for spec in specs
@@ -64,13 +61,11 @@ def _changed_limits(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[Man
     """Yield each volume whose limit in the spec differs from that in the deployed service, with its new options."""
     deployed = snapshot.service_by_name(spec.name)
     for slot in range(1, slot_count(spec) + 1) if cluster_mounts(spec.task_template, spec.name, 1) else ():
-        deployed_mounts = {} if deployed is None else cluster_mounts(deployed.spec.task_template, spec.name, slot)
+        old_mounts = {} if deployed is None else cluster_mounts(deployed.spec.task_template, spec.name, slot)
         for name, mount in cluster_mounts(spec.task_template, spec.name, slot).items():
             options, volume = declared_options(mount), find_cluster_volume(snapshot, name)
-            deployed_limit = (
-                declared_options(deployed_mounts[name]).get("limit-bytes") if name in deployed_mounts else None
-            )
-            if volume is not None and options.get("limit-bytes") != deployed_limit:
+            old_limit = declared_options(old_mounts[name]).get("limit-bytes") if name in old_mounts else None
+            if volume is not None and options.get("limit-bytes") != old_limit:
                 yield volume, options
 
 

@@ -116,10 +116,7 @@ def with_job(volume: ManagedVolume, action: PoolAction, node_id: str = "", snaps
 
 
 def without_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: VolumeSnapshot) -> ManagedVolume:
-    """Remove a snapshot from the record, and add jobs for the nodes to delete it.
-
-    For a scheduled snapshot, nodes that have been down since before it was taken get no job.
-    """
+    """Remove a snapshot and add deletion jobs. For a scheduled one, skip nodes that were down when it was taken."""
     cluster = cluster_of(volume)
     volume = with_cluster(volume, snapshots=tuple(snap for snap in cluster.snapshots if snap != discarded))
     for node in filter(None, map(snapshot.node, (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids))):

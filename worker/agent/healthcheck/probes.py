@@ -178,11 +178,7 @@ async def _http_get(open_socket: SocketFactory, target: str, headers: Sequence[s
 
 
 def _http_request(path: str, host: str, headers: Sequence[str]) -> bytes:
-    """Build a GET request.
-
-    A custom header replaces the default header of the same name, and one with an empty value removes it. HTTP/1.1
-    requires exactly one Host header.
-    """
+    """Custom headers replace the defaults, or remove them if empty. HTTP/1.1 requires exactly one Host header."""
     custom = [(name, value.strip()) for name, _, value in (header.partition(":") for header in headers)]
     names = {name.lower() for name, _ in custom}
     host = next((value for name, value in custom if name.lower() == "host" and value), host)
