@@ -105,7 +105,7 @@ async def assemble(
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
     layout = cgroup_layout.detect()
     placement = find_parent(config.cgroup_parent, layout, paths.delegated_cgroup_file)
-    cgroups = Cgroups(layout, placement.parent, placement.given, CgroupPaths(paths.run / "runtime/places"))
+    cgroups = Cgroups(layout, placement.parent, placement.delegated_root, CgroupPaths(paths.run / "runtime/places"))
     cgroups.prepare()
     state = StateDirectory(paths.containers)
     state.prepare()
@@ -159,7 +159,7 @@ async def assemble(
     )
     adoption = Adoption(
         inventory=inventory,
-        endings=exit_handler,
+        exit_handler=exit_handler,
         state=state,
         cgroups=cgroups,
         launcher=launcher,
@@ -173,11 +173,11 @@ async def assemble(
         inventory=inventory,
         locks=locks,
         stopping=stopper,
-        endings=exit_handler,
+        exit_handler=exit_handler,
         launcher=launcher,
         preparer=preparer,
         images=images,
-        removals=eraser,
+        eraser=eraser,
         persistent_volumes=persistent_volumes,
         clock=SYSTEM_CLOCK,
         tasks=tasks,

@@ -107,7 +107,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         parts = await assemble(paths, config, open_images, tasks)
         inventory, cgroups = parts.inventory, parts.cgroups
         await parts.protection.enforce(parts.spawner.pid)
-        execs = ExecLauncher(parts.preparer, parts.spawner, inventory.joinable, SYSTEM_ENTROPY)
+        execs = ExecLauncher(parts.preparer, parts.spawner, inventory.open_for_exec, SYSTEM_ENTROPY)
         updater = ContainerUpdater(inventory, parts.locks, parts.preparer)
         statistics = StatsCollector(inventory, cgroups, SYSTEM_CLOCK)
         files = FileCopier(parts.locks, parts.preparer, parts.mounted)

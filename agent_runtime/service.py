@@ -92,7 +92,7 @@ class RuntimeService(rpc.RuntimeServicer):
                 login=request.login,
                 platform=request.platform,
             )
-            self._inventory.wanted_images.add(pulled.id)
+            self._inventory.recently_used_images.add(pulled.id)
             images = await self._images.detailed(pulled.id, with_sizes=False)
             self._emit_reference_event("pull", request.reference)
             return [pb.PullProgress(status="done", image=image) for image in images]
@@ -112,7 +112,9 @@ class RuntimeService(rpc.RuntimeServicer):
             )
             self._emit_reference_event("push", request.reference)
             return [
-                pb.PushProgress(tag=item.tag, digest=item.digest, size_bytes=item.size, former_digest=item.former)
+                pb.PushProgress(
+                    tag=item.tag, digest=item.digest, size_bytes=item.size, former_digest=item.previous_digest
+                )
                 for item in pushed
             ]
 
@@ -239,7 +241,7 @@ class RuntimeService(rpc.RuntimeServicer):
         return self._inventory.record(request.id).to_message()
 
     async def ListContainers(self, request: pb.ListContainersRequest, context: Any) -> pb.ListContainersResponse:
-        return self._inventory.listed()
+        return self._inventory.list_response()
 
     async def WaitContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
         return await self._containers.wait(request.id)

@@ -42,7 +42,7 @@ def caught(parse: Callable[[str], object], text: str) -> Iterator[Problem]:
         yield Problem(error.message, error.remedy, type(error))
 
 
-def negative(name: str, value: float) -> Iterator[Problem]:
+def negative_problems(name: str, value: float) -> Iterator[Problem]:
     """Yield a problem when `value` is negative, infinite or not a number."""
     if not math.isfinite(value) or value < 0:
         yield Problem(f"{name} is {value:g}", f"{name[0].upper()}{name[1:]} must be a number of at least 0.")

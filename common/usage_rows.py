@@ -47,7 +47,7 @@ ROW_WIDTH: Final = len(TaskRow._fields)
 _ROW: Final = struct.Struct(f"<{ROW_WIDTH}f")
 ROW_BYTES: Final = _ROW.size
 
-FIGURE_MAX: Final = float(2**44)
+METRIC_MAX: Final = float(2**44)
 _VALID_HIGH_BYTES: Final = bytes(range(0x56))
 """A float's last byte has its sign and most of its exponent. These give the values from 0 to below 2**45."""
 
@@ -60,7 +60,7 @@ def sample_period_seconds(heartbeat_period_seconds: float) -> float:
 def pack_sample(machine: pb.MachineUsage, *, mean_cpu_cores: float, rows: Mapping[str, TaskRow]) -> bytes:
     """Return a serialized `NodeSample`. `rows` are by task id."""
     task_ids = list(islice(rows, SAMPLE_TASKS_MAX))
-    packed = b"".join([_ROW.pack(*[min(max(0.0, value), FIGURE_MAX) for value in rows[id]]) for id in task_ids])
+    packed = b"".join([_ROW.pack(*[min(max(0.0, value), METRIC_MAX) for value in rows[id]]) for id in task_ids])
     sample = pb.NodeSample(
         machine=machine, mean_cpu_cores=mean_cpu_cores, task_ids=" ".join(task_ids), task_rows=packed
     )

@@ -66,7 +66,7 @@ from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate
 from pyswarm.manager.member.corruption_check import CorruptionChecker
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
-from pyswarm.manager.member.leaders_ca import LeadersCA
+from pyswarm.manager.member.leaders_ca import LeaderCAClient
 from pyswarm.manager.member.recover import undo_interrupted_replace
 from pyswarm.manager.member.root_trust import ManagerTrust
 from pyswarm.manager.metrics.counters import ManagerCounters
@@ -124,7 +124,7 @@ class ManagerDaemon:
         self._dispatcher: Dispatcher | None = None
         self._autoscaler: Autoscaler | None = None
         self._engine: RaftEngine | None = None
-        self._leaders_ca = LeadersCA(
+        self._leaders_ca = LeaderCAClient(
             self._leadership, certificates=lambda: self._certificate_source, open_api=self._open_api, clock=self._clock
         )
 
@@ -368,7 +368,10 @@ class ManagerDaemon:
             stack.push_async_callback(server.stop, STOP_SECONDS)
         socket = config.paths.manager_socket
         local = await serve_unix(
-            socket, servicers.local, gate=auth(ListenerKind.LOCAL), interceptors=[api_forwarder, audit.interceptor]
+            socket,
+            servicers.local,
+            auth_interceptor=auth(ListenerKind.LOCAL),
+            interceptors=[api_forwarder, audit.interceptor],
         )
         stack.push_async_callback(local.stop, STOP_SECONDS)
         stack.callback(lambda: socket.unlink(missing_ok=True))
@@ -458,7 +461,7 @@ class ManagerDaemon:
                 consensus=engine,
                 offload=decision_thread,
                 extra_loops=extra_loops,
-                may_place=dispatcher.nodes.until_states_valid,
+                wait_until_schedulable=dispatcher.nodes.until_states_valid,
                 **common,
             )
         finally:

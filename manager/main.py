@@ -30,7 +30,7 @@ from pyswarm.common.rpc import core_log
 from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.manager.config import load_config
-from pyswarm.manager.member.state_lock import hold_state
+from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.proto.errors import Locked, SwarmError
@@ -58,7 +58,7 @@ def main() -> None:
 
     paths = NodePaths.from_environment(arguments.root)
     try:
-        hold_state(paths)
+        lock_state(paths)
         config = load_config(paths, load_startup_settings(paths, component="manager"))
         unlock_keys = _read_unlock_keys() if arguments.unlock_keys_on_stdin else []
         run(_run_until_signal(ManagerDaemon(config, unlock_keys)))

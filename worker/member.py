@@ -112,7 +112,7 @@ class NativeMember:
             network=network,
             secrets=SecretFiles(paths.run / "secrets"),
             volumes=KeptVolumes(paths.kept_volumes_file, required_volumes),
-            lost_to=required_volumes.lost_to,
+            affected_service=required_volumes.affected_service,
             task_volumes=TaskVolumes(paths.task_volumes),
             journal=self._journal,
             reporter=self._reporter,

@@ -18,13 +18,13 @@ from pyswarm.proto.v1 import runtime_pb2
 
 
 class BaseImages:
-    """Resolves a build's base images. If `pulls` is true, even images that are present locally are pulled."""
+    """Resolves a build's base images. If `always_pull` is true, even images that are present locally are pulled."""
 
-    def __init__(self, store: ImageStore, session: BuildSession, hold: Hold, *, pulls: bool) -> None:
+    def __init__(self, store: ImageStore, session: BuildSession, hold: Hold, *, always_pull: bool) -> None:
         self._store = store
         self._session = session
         self._hold = hold
-        self._always_pull = pulls
+        self._always_pull = always_pull
         self.images: dict[BaseImageRef, LocalImage] = {}
         self.blobs: dict[str, Descriptor] = {}
 

@@ -57,7 +57,7 @@ class Builder:
             sources = Sources(request, session, self.store.web, self.directories, cleanup, scratch)
             text = (await sources.dockerfile()).decode("utf-8", "replace")
             dockerfile = await self._in_thread(partial(parse_dockerfile, text, request.dockerfile or "Dockerfile"))
-            bases = BaseImages(self.store, session, hold, pulls=request.pull)
+            bases = BaseImages(self.store, session, hold, always_pull=request.pull)
             while True:
                 configs = {base: image.config for base, image in bases.images.items()}
                 planned = await self._in_thread(partial(plan, dockerfile, options, configs))

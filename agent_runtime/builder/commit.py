@@ -50,7 +50,7 @@ _INHERITED_FIELDS = ("architecture", "variant", "os")
 class Committer:
     store: ImageStore
     parts: RuntimeComponents
-    adjustments: ContainerUpdater
+    updater: ContainerUpdater
     directories: BuildDirectories
     clock: Clock
 
@@ -127,11 +127,11 @@ class Committer:
         marker.touch()
         try:
             with suppress(FailedPrecondition):  # it has exited meanwhile
-                await self.adjustments.pause(record.id)
+                await self.updater.pause(record.id)
             yield
         finally:
             with suppress(FailedPrecondition, NotFound):
-                await self.adjustments.unpause(record.id)
+                await self.updater.unpause(record.id)
             marker.unlink(missing_ok=True)
 
     async def import_(self, request: pb.ImportImageInput, chunks: AsyncIterator[bytes]) -> pb.BuildResult:

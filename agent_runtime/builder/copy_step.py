@@ -66,7 +66,9 @@ def _select(sources: Sequence[ResolvedSource], step: Copy, scratch: Path) -> Ite
 def source_digests(sources: Sequence[ResolvedSource], step: Copy, scratch: Path) -> list[str]:
     """Return a digest for each source. Blocks."""
     with _select(sources, step, scratch) as groups:
-        return [digest_of(files, remembers=src.tree.remembers) for src, files in zip(sources, groups, strict=True)]
+        return [
+            digest_of(files, caches_digests=src.tree.caches_digests) for src, files in zip(sources, groups, strict=True)
+        ]
 
 
 @contextmanager

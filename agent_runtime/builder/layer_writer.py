@@ -42,7 +42,7 @@ class LayerWriter:
 
             def chunks(upper: int) -> Iterator[TarChunk]:
                 changed = changes(upper, self._writer.directories(parent), mount_points)
-                return packed(upper, changed, latest=self._max_mtime, tidies=True)
+                return packed(upper, changed, latest=self._max_mtime, normalize=True)
 
             stack = (*parent, await _pack(staged, chunks))
             # A step that runs again often produces the same layer as before, in which case nothing needs to be synced.

@@ -10,7 +10,7 @@ from pyswarm.agent_runtime.builder.directories import fill
 from pyswarm.agent_runtime.builder.environment import BuildEnvironment
 from pyswarm.agent_runtime.builder.files.selection import digest_of, select_mounted
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, Tree, opened, overlay, submount
-from pyswarm.agent_runtime.builder.plan.steps import Mounted, Run
+from pyswarm.agent_runtime.builder.plan.steps import ResolvedMount, Run
 from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -52,7 +52,7 @@ class RunMounts:
         if self._build.request.shm_bytes and all(item.target != "/dev/shm" for item in self.mounts):
             self._add_detached("/dev/shm", partial(_tmpfs, self._build.request.shm_bytes), is_writable=True)
 
-    async def _add(self, mounted: Mounted, tree: Tree | None) -> None:
+    async def _add(self, mounted: ResolvedMount, tree: Tree | None) -> None:
         mount = mounted.mount
         if mount.kind == "cache":
             self._bind(await self._cache(mount, tree), mount.target, is_writable=mount.is_writable)
@@ -97,7 +97,7 @@ class RunMounts:
 
     def _digest(self, tree: Tree, path: str) -> str:
         with opened(tree, self._build.scratch) as root:
-            return digest_of([select_mounted(root, path)], remembers=tree.remembers)
+            return digest_of([select_mounted(root, path)], caches_digests=tree.caches_digests)
 
     def _seed_cache(self, directory: Path, files: Path, mount: RunMount, tree: Tree | None) -> None:
         files.mkdir()

@@ -42,7 +42,7 @@ def bind_digests(binds: Sequence[tuple[Tree, str]], scratch: Path) -> list[str]:
     digests = []
     for tree, path in binds:
         with opened(tree, scratch) as root:
-            digests.append(digest_of([select_mounted(root, path)], remembers=tree.remembers))
+            digests.append(digest_of([select_mounted(root, path)], caches_digests=tree.caches_digests))
     return digests
 
 

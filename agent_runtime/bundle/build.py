@@ -90,7 +90,7 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
             "`init: true`: pyswarm-init is missing on this node, which was installed without a C compiler",
             remedy="Install gcc there and build again, or put an init such as tini into the image as its entrypoint.",
         )
-    if config.fs_group and whole_number(config.fs_group, most=LARGEST_ID) is None:
+    if config.fs_group and whole_number(config.fs_group, maximum=LARGEST_ID) is None:
         raise InvalidArgument(f"invalid fs_group {config.fs_group!r}", remedy=f"Use a number up to {LARGEST_ID}.")
     granted = capabilities.effective(config.capability_add, config.capability_drop) & host.capabilities
     names = tuple(sorted(granted))
@@ -98,7 +98,7 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
     hostname = hostname_of(container_id, config) if has_own_uts else host.hostname()
     spec = Spec(
         process=Process(
-            args=(*((defaults.INIT_POINT, "--") if config.init else ()), *command_line(config, image)),
+            args=(*((defaults.INIT_PATH, "--") if config.init else ()), *command_line(config, image)),
             cwd=_absolute(config.dir or image.get("WorkingDir") or "/", "the working directory"),
             env=environment(config, image, hostname=hostname),
             capabilities=Capabilities(bounding=names, effective=names, permitted=names),
@@ -253,7 +253,7 @@ def _default_mounts(host: HostInfo) -> tuple[Mount, ...]:
 def _init_mount(config: pb.ContainerConfig, host: HostInfo) -> tuple[Mount, ...]:
     """Mount the init read-only, like every host file that a container can execute (CVE-2019-5736)."""
     options = ("bind", "ro", "nosuid", "nodev", "rprivate")
-    return (Mount(defaults.INIT_POINT, "bind", host.init_program, options),) if config.init else ()
+    return (Mount(defaults.INIT_PATH, "bind", host.init_program, options),) if config.init else ()
 
 
 def _mounts(
@@ -324,8 +324,8 @@ def _bind_options(mount: types.Mount) -> tuple[str, ...]:
         raise InvalidArgument(f"invalid propagation mode: {propagation}", remedy=f"Use {', '.join(PROPAGATIONS)}.")
     opts = {
         "ro": mount.read_only,
-        defaults.TOP_ONLY: mount.read_only_non_recursive,
-        defaults.MAKE_SOURCE: mount.create_source,
+        defaults.NON_RECURSIVE_RO: mount.read_only_non_recursive,
+        defaults.CREATE_SOURCE: mount.create_source,
     }
     return (
         "bind" if mount.non_recursive else "rbind",

@@ -26,7 +26,7 @@ from pyswarm.agent_runtime.bundle.constants import (
     SCHEDULER_POLICIES,
 )
 from pyswarm.agent_runtime.bundle.drop_privileges import (
-    AT_THE_GATE,
+    PARENT_BARRIER,
     Filter,
     StartBarrier,
     apply_apparmor_profile,
@@ -90,10 +90,10 @@ def compile_container(
         _oom_score(w, rootfs, spec.process)
     _scheduling(w, spec.process)
     _personality(w, spec)
-    if spec.process.args[0] == defaults.INIT_POINT:
+    if spec.process.args[0] == defaults.INIT_PATH:
         # Otherwise a signal that arrives before the init blocks it is lost, and a stop would time out.
         block_signals(w)
-    hold = AT_THE_GATE if is_held else None
+    hold = PARENT_BARRIER if is_held else None
     if "go" in handover:
         hold = StartBarrier(handover.slot("sync"), handover.slot("go"))
     exec_process(w, spec.process, cwd=cwd, seccomp=seccomp, preserved=preserved, hold=hold)
@@ -140,7 +140,7 @@ def _assemble_rootfs(
 
 def _mask_paths(w: Writer, rootfs: RootfsWriter, spec: Spec, initial_mounts: InitialMounts) -> None:
     w.field = "linux.maskedPaths"
-    initial_mounts.hide(rootfs)
+    initial_mounts.mask_paths(rootfs)
     w.field = "linux.readonlyPaths"
     for path in spec.linux.readonly_paths:
         rootfs.protect(path)

@@ -23,12 +23,12 @@ MASKED_PATHS, READONLY_PATHS = confinement.MASKED_PATHS, confinement.READONLY_PA
 SYSCTL = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 2147483647"}
 """Let non-root processes listen on ports such as 80 and send pings, inside their own network namespace."""
 
-MAKE_SOURCE, TOP_ONLY = "x-make-source", "x-top-only"
+CREATE_SOURCE, NON_RECURSIVE_RO = "x-make-source", "x-top-only"
 """Options of the daemon's bind mounts: create a missing source directory; do not apply `ro` to submounts."""
 
 NOFILE_SOFT, NOFILE_HARD = 1024, 524288
 
-INIT_POINT = "/dev/pyswarm-init"
+INIT_PATH = "/dev/pyswarm-init"
 """The init is mounted in /dev, which is private and cannot be mounted over, to keep the writable layer clean."""
 
 NODES = (

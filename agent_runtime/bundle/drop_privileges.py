@@ -58,7 +58,7 @@ class StartBarrier:
         return self.go == GATE_SLOT
 
 
-AT_THE_GATE = StartBarrier(REPORT_SLOT, GATE_SLOT)
+PARENT_BARRIER = StartBarrier(REPORT_SLOT, GATE_SLOT)
 """Wait on the start barrier a second time. A missing program is then reported by execve, as it is without the wait."""
 
 
@@ -164,7 +164,7 @@ def _wait(w: Writer, process: Process, seccomp: Filter, hold: StartBarrier, go: 
     if filter_first:
         _install_seccomp(w, process, seccomp, hold)
     w.call("write", hold.ready, w.block(READY), 1, label="report that the container is created")
-    w.call("read", go, w.block(bytes(8)), 1, label=WAIT_LABEL, least=1)
+    w.call("read", go, w.block(bytes(8)), 1, label=WAIT_LABEL, min_result=1)
     if not filter_first:
         _install_seccomp(w, process, seccomp, None)
 

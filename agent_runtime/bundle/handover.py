@@ -40,7 +40,7 @@ class Handover:
         return [name for name in self.names if name.startswith(f"{kind} ")]
 
 
-def of_daemon(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence[str] = ()) -> Handover:
+def daemon_handover(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence[str] = ()) -> Handover:
     """Return the daemon's descriptors. The spawner finds the first three by position, and keeps the output open."""
     names = ["rootfs", "stdout", "stderr", *_of_spec(spec, cgroup_files)]
     names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_mounted_by_daemon(spec, mount)]
@@ -50,7 +50,7 @@ def of_daemon(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence
     return Handover(tuple(names))
 
 
-def of_command_line(spec: Spec, *, cgroup_files: int, in_user_namespace: bool = False) -> Handover:
+def cli_handover(spec: Spec, *, cgroup_files: int, in_user_namespace: bool = False) -> Handover:
     """Return the OCI CLI's descriptors. `in_user_namespace`: the CLI itself runs in a user namespace."""
     names = ["rootfs", "report", "go", "sync", *_of_spec(spec, cgroup_files)]
     if in_user_namespace or is_in_user_namespace(spec):

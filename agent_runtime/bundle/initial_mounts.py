@@ -33,7 +33,7 @@ class InitialMounts(Protocol):
     def mount(self, rootfs: RootfsWriter, mount: Mount) -> Slot:
         """Mount a new file system for the container, and return its slot."""
 
-    def hide(self, rootfs: RootfsWriter) -> None:
+    def mask_paths(self, rootfs: RootfsWriter) -> None:
         """Apply the masked paths."""
 
     def leave(self, rootfs: RootfsWriter) -> None:
@@ -67,8 +67,8 @@ class SpawnerMounts:
             rootfs.attach_empty(attached, _EMPTY_POINT)
         return attached
 
-    def hide(self, rootfs: RootfsWriter) -> None:
-        rootfs.hide(self._masked_paths, _EMPTY_POINT)
+    def mask_paths(self, rootfs: RootfsWriter) -> None:
+        rootfs.mask_paths(self._masked_paths, _EMPTY_POINT)
 
     def leave(self, rootfs: RootfsWriter) -> None:
         rootfs.pivot()
@@ -104,9 +104,9 @@ class HostMounts:
     def mount(self, rootfs: RootfsWriter, mount: Mount) -> Slot:
         return rootfs.mount(mount)
 
-    def hide(self, rootfs: RootfsWriter) -> None:
+    def mask_paths(self, rootfs: RootfsWriter) -> None:
         assert self._empty is not None, "the rootfs is attached first"
-        rootfs.hide_by(self._masks, self._empty)
+        rootfs.mask_with_mounts(self._masks, self._empty)
 
     def leave(self, rootfs: RootfsWriter) -> None:
         if self._kernel_mounts is None:

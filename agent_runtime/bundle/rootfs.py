@@ -249,7 +249,7 @@ class RootfsWriter:
             "move_mount", empty, self._empty, n.AT_FDCWD, w.text(point), n.MOVE_MOUNT_F_EMPTY_PATH, label=label
         )  # fmt: skip
 
-    def hide(self, paths: Sequence[str], empty_point: str) -> None:
+    def mask_paths(self, paths: Sequence[str], empty_point: str) -> None:
         """Mask files with the container's /dev/null, and directories with the empty one from `attach_empty`."""
         w, clone = self._w, n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC
         null, empty = w.text("null"), w.text(empty_point)
@@ -272,7 +272,7 @@ class RootfsWriter:
         w.call("move_mount", self._root, self._empty, *here, label="attach the rootfs")
         return empty
 
-    def hide_by(self, masks: Mapping[str, Slot], empty: Slot) -> None:
+    def mask_with_mounts(self, masks: Mapping[str, Slot], empty: Slot) -> None:
         """Mask files with the detached mounts in `masks`, and directories with the result of `attach_here`."""
         w = self._w
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH

@@ -95,7 +95,7 @@ def _rows(text: str, columns: int) -> Iterable[list[str]]:
         row = line.strip().split(":")
         if (
             len(row) >= columns
-            and all(whole_number(id_, most=LARGEST_ID) is not None for id_ in row[2:columns])
+            and all(whole_number(id_, maximum=LARGEST_ID) is not None for id_ in row[2:columns])
             and not line.startswith("#")
         ):
             yield row
@@ -112,7 +112,7 @@ def _find(rows: Iterable[list[str]], name_or_id: str) -> list[str] | None:
 
 
 def _number(text: str, what: str) -> int:
-    number = whole_number(text, most=LARGEST_ID)
+    number = whole_number(text, maximum=LARGEST_ID)
     if number is None:
         raise InvalidArgument(f"{what} {text} is out of range", remedy=f"Use a number up to {LARGEST_ID}.")
     return number

@@ -31,7 +31,7 @@ class Adoption:
         self,
         *,
         inventory: Inventory,
-        endings: ExitHandler,
+        exit_handler: ExitHandler,
         state: StateDirectory,
         cgroups: Cgroups,
         launcher: Launcher,
@@ -41,7 +41,7 @@ class Adoption:
         tasks: asyncio.TaskGroup,
     ) -> None:
         self._inventory = inventory
-        self._exit_handler = endings
+        self._exit_handler = exit_handler
         self._state = state
         self._cgroups = cgroups
         self._launcher = launcher
@@ -77,20 +77,20 @@ class Adoption:
             log.error("failed to thaw a container after an interrupted backup", container=entry.record.id, error=error)
 
     def _take_over(self, entry: Entry, discovery: Discovery) -> None:
-        if discovery.fate is RecoveredState.SETTLED:
+        if discovery.state is RecoveredState.SETTLED:
             if discovery.record.outcome is not None:
                 entry.cleaned.set()
                 entry.close()
             return
         if discovery.record.config.tty:
-            entry.reclaiming = self._tasks.create_task(self._reclaim_terminal(entry))
+            entry.terminal_recovery = self._tasks.create_task(self._reclaim_terminal(entry))
         else:
             entry.open_output(self._clock)
-        if discovery.fate is RecoveredState.LOST:
+        if discovery.state is RecoveredState.LOST:
             entry.close_output()
             outcome = ContainerOutcome(LOST_EXIT_CODE, self._clock.now(), error=discovery.reason)
             self._exit_handler.finish_without_cleanup(entry, outcome)
-        elif discovery.fate is RecoveredState.ENDED:
+        elif discovery.state is RecoveredState.ENDED:
             self._exit_handler.on_exit(discovery.record.id, None)
         else:
             entry.pidfd = discovery.pidfd

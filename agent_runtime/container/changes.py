@@ -57,11 +57,13 @@ class ResetForRestart(StateChange, frozen=True):
     """The container is reset for another run on its existing files."""
 
     config: pb.ContainerConfig
-    former: PreviousRun | None
+    previous_run: PreviousRun | None
 
     def apply_to(self, record: ContainerRecord) -> ContainerRecord:
         record = replace(record, process=None, started_at=0.0, exited=None, outcome=None, paused=False)
-        return replace(record, oom_kills=0, health=None, was_stopped=False, config=self.config, former=self.former)
+        return replace(
+            record, oom_kills=0, health=None, was_stopped=False, config=self.config, previous_run=self.previous_run
+        )
 
 
 class StartAborted(ResetForRestart, frozen=True):

@@ -50,11 +50,11 @@ class Containers:
         inventory: Inventory,
         locks: ContainerLocks,
         stopping: ContainerStopper,
-        endings: ExitHandler,
+        exit_handler: ExitHandler,
         launcher: Launcher,
         preparer: Preparer,
         images: ImageStore,
-        removals: BackgroundEraser,
+        eraser: BackgroundEraser,
         persistent_volumes: PersistentVolumes,
         clock: Clock,
         tasks: asyncio.TaskGroup,
@@ -63,12 +63,12 @@ class Containers:
         self._inventory = inventory
         self._locks = locks
         self._stopper = stopping
-        self._exit_handler = endings
+        self._exit_handler = exit_handler
         self._launcher = launcher
         self._spec_of = preparer.spec_of
         self._state = preparer.state
         self._images = images
-        self._eraser = removals
+        self._eraser = eraser
         self._persistent_volumes = persistent_volumes
         self._clock = clock
         self._tasks = tasks
@@ -133,7 +133,7 @@ class Containers:
         merged = with_default_log_driver(config, self._default_log_driver)
         may_differ = merged is not config or config.restartable or config.keeps_volumes or config.volumes_from
         image = await self._images.resolve(config.image)
-        self._inventory.wanted_images.add(image.id)
+        self._inventory.recently_used_images.add(image.id)
         created = Created(
             created_at=self._clock.now(),
             image_id=image.id,

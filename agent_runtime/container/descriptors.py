@@ -10,7 +10,7 @@ import struct
 from pathlib import Path
 
 from pyswarm.agent_runtime.bundle import mount_options
-from pyswarm.agent_runtime.bundle.defaults import MAKE_SOURCE, TOP_ONLY
+from pyswarm.agent_runtime.bundle.defaults import CREATE_SOURCE, NON_RECURSIVE_RO
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.kernel import mounts, terminals
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -35,7 +35,7 @@ def terminal_in(spec: Spec, devpts: int) -> tuple[int, int]:
     return master, slave
 
 
-def inert_tree(calls: SyscallBatch, source: str, *, is_writable: bool) -> int:
+def hardened_mount(calls: SyscallBatch, source: str, *, is_writable: bool) -> int:
     """Create a detached mount (nosuid, nodev, noexec, private) of a cgroup, a directory or a file."""
     tree = calls.call("open_tree", n.AT_FDCWD, os.fsencode(source), n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC)
     calls.call("mount_setattr", tree, b"", n.AT_EMPTY_PATH, _WRITABLE if is_writable else _READ_ONLY, len(_READ_ONLY))
@@ -69,7 +69,7 @@ def bind_source(mount: Mount) -> int:
     volume, _, subpath = mount.source.partition(SUBPATH_MARK)
     options = mount_options.parse(mount.options)
     try:
-        if MAKE_SOURCE in mount.options and not os.path.exists(mount.source):
+        if CREATE_SOURCE in mount.options and not os.path.exists(mount.source):
             os.makedirs(mount.source, 0o755, exist_ok=True)
         if subpath:
             tree = mounts.clone_beneath(volume, subpath)
@@ -91,7 +91,7 @@ def bind_source(mount: Mount) -> int:
         propagation = options.propagation.flag if options.propagation else n.MS_PRIVATE
         if propagation == n.MS_SHARED:
             _check_shared(mount.source)
-        is_top_only = TOP_ONLY in mount.options
+        is_top_only = NON_RECURSIVE_RO in mount.options
         mounts.set_attributes(tree, 0 if is_top_only else options.attributes.set, propagation=propagation)
         if is_top_only:
             mounts.change(tree, add=options.attributes.set)

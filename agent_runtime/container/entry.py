@@ -18,7 +18,7 @@ from pyswarm.agent_runtime.container.logs.relay import Relay
 from pyswarm.agent_runtime.container.logs.taps import Listener
 from pyswarm.agent_runtime.container.logs.terminal_pump import TerminalPump
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord
-from pyswarm.agent_runtime.container.spawner.client import StartGate
+from pyswarm.agent_runtime.container.spawner.client import StartBarrierHandle
 from pyswarm.common.clock import Clock
 
 
@@ -29,7 +29,7 @@ class HeldProcess:
     steps: ProgramSteps
     name: str
     terminal: int | None
-    gate: StartGate | None = None
+    gate: StartBarrierHandle | None = None
     pidfd: int | None = None
 
     def close(self) -> None:
@@ -79,18 +79,18 @@ class Entry:
         """Lets the code that froze the container detect that it was unpaused in the meantime."""
         self._output: Pump | None = None
         self._serialized_cache: tuple[ContainerRecord, bytes] | None = None
-        self.reclaiming: asyncio.Task[None] | None = None
+        self.terminal_recovery: asyncio.Task[None] | None = None
         """The task that fetches the container's terminal from the spawner after a daemon restart."""
 
     def reset_for_next_run(self) -> None:
         """Prepare for the next run of a restartable container."""
         if self.ended.is_set():
             self.ended, self.cleaned = asyncio.Event(), asyncio.Event()
-        self.stop_reason, self.reclaiming, self.is_stopping = "", None, False
+        self.stop_reason, self.terminal_recovery, self.is_stopping = "", None, False
         if self.log is not None and not self.log.is_closed:
             return  # a client may already be following it
         if self.log is not None:
-            self.log.stop_packing()
+            self.log.stop_compressing()
         self._target = target_for(self.record, self.directory / "log", self._tasks)
 
     @property
@@ -189,8 +189,8 @@ class Entry:
 
     async def drain_output(self) -> None:
         """After the container has exited, wait until its last output can be read."""
-        if self.reclaiming is not None:
-            await self.reclaiming
+        if self.terminal_recovery is not None:
+            await self.terminal_recovery
         if self._output is not None:
             await self._output.drain()
 
@@ -220,7 +220,7 @@ class Entry:
         self._target.close()
         self.detach_clients(None)
         if self.log is not None:
-            self.log.stop_packing()
+            self.log.stop_compressing()
         self._close_pidfd()
         if self.held is not None:
             self.held.close()

@@ -22,7 +22,7 @@ class Inventory:
         self._entries: dict[str, Entry] = {}
         self._watchers = Watchers()
         self.events = Events(clock)
-        self.wanted_images: set[str] = set()
+        self.recently_used_images: set[str] = set()
         """IDs of the images that were pulled or used for a new container since the image GC monitor's last check."""
 
     def __iter__(self) -> Iterator[Entry]:
@@ -90,7 +90,7 @@ class Inventory:
     def all(self) -> list[pb.Container]:
         return [entry.record.to_message() for entry in self]
 
-    def listed(self) -> pb.ListContainersResponse:
+    def list_response(self) -> pb.ListContainersResponse:
         """Return the same data as `all` in a single message, which is five times faster."""
         response = pb.ListContainersResponse()
         for entry in self:
@@ -104,7 +104,7 @@ class Inventory:
     def running(self) -> list[ContainerRecord]:
         return [entry.record for entry in self if entry.record.is_alive]
 
-    def joinable(self, container_id: str) -> tuple[ContainerRecord, int]:
+    def open_for_exec(self, container_id: str) -> tuple[ContainerRecord, int]:
         """Return a running container's record and a pidfd of its main process. The caller must close the pidfd."""
         entry = self.entry(container_id)
         action_for(entry.record, Request.JOIN)

@@ -62,7 +62,7 @@ class Launcher:
         # Mount file systems only at the start, since a created container may never be started.
         config = entry.record.config
         if (
-            not self._spawner.hands_over_gates
+            not self._spawner.can_hold_containers
             or self._volumes.volumes_to_mount(config.mounts)
             or any(map(has_cluster_driver, config.mounts))
             or not can_be_held(config)
@@ -83,7 +83,7 @@ class Launcher:
                 prepared.descriptors,
                 into_cgroup=prepared.into_cgroup,
                 terminal=terminal is not None,
-                when_sent=prepared.close,
+                on_sent=prepared.close,
                 seconds=START_SECONDS,
             )
             if terminal is None and not entry.has_remote_log:
@@ -224,7 +224,7 @@ class Launcher:
                 prepared.descriptors,
                 into_cgroup=prepared.into_cgroup,
                 terminal=terminal is not None,
-                when_sent=prepared.close,
+                on_sent=prepared.close,
                 seconds=START_SECONDS,
                 joins_pid_namespace=prepared.joins_pid_namespace,
                 pauses=pauses,

@@ -60,11 +60,11 @@ class Ignored(NamedTuple):
 
 TRANSITIONS: Mapping[tuple[Phase, type[StateChange]], Transition | Ignored] = {
     (Phase.CREATED, Started): Transition(Phase.RUNNING, "start", Action.WATCH),
-    (Phase.CREATED, HasExited): Transition(Phase.GONE_EARLY),
+    (Phase.CREATED, HasExited): Transition(Phase.EXITED_EARLY),
     (Phase.CREATED, Ended): Transition(Phase.STOPPED, "die", Action.CLOSE),
     (Phase.CREATED, LimitsUpdated): Transition(Phase.CREATED),
-    (Phase.GONE_EARLY, Started): Transition(Phase.ENDING, "start", Action.SETTLE),
-    (Phase.GONE_EARLY, Ended): Transition(Phase.STOPPED, "die", Action.CLOSE),
+    (Phase.EXITED_EARLY, Started): Transition(Phase.ENDING, "start", Action.SETTLE),
+    (Phase.EXITED_EARLY, Ended): Transition(Phase.STOPPED, "die", Action.CLOSE),
     (Phase.RUNNING, HasExited): Transition(Phase.ENDING, action=Action.SETTLE),
     (Phase.RUNNING, Ended): Transition(Phase.STOPPED, "die", Action.CLOSE),
     (Phase.RUNNING, Paused): Transition(Phase.PAUSED),
@@ -99,7 +99,7 @@ RESTARTABLE_TRANSITIONS: Mapping[tuple[Phase, type[StateChange]], Transition | I
     **TRANSITIONS,
     (Phase.CREATED, ResetForRestart): Transition(Phase.CREATED),
     (Phase.CREATED, StartAborted): Transition(Phase.CREATED),
-    (Phase.GONE_EARLY, StartAborted): Transition(Phase.CREATED),
+    (Phase.EXITED_EARLY, StartAborted): Transition(Phase.CREATED),
     (Phase.ENDING, LimitsUpdated): Transition(Phase.ENDING),
     (Phase.STOPPED, LimitsUpdated): Transition(Phase.STOPPED),
     **{(phase, StopRequested): Transition(phase) for phase in _ALIVE},
@@ -154,7 +154,14 @@ _ALREADY_RAN = Refusal("container {} has already run", "Create a new one: this c
 _ATTACH_STOPPED = Refusal("you cannot attach to a stopped container", "Start it first.")
 _ATTACH_PAUSED = Refusal("you cannot attach to a paused container", "Unpause it first.")
 
-_COLUMNS = {Phase.CREATED: 0, Phase.GONE_EARLY: 0, Phase.RUNNING: 1, Phase.PAUSED: 2, Phase.ENDING: 3, Phase.STOPPED: 4}
+_COLUMNS = {
+    Phase.CREATED: 0,
+    Phase.EXITED_EARLY: 0,
+    Phase.RUNNING: 1,
+    Phase.PAUSED: 2,
+    Phase.ENDING: 3,
+    Phase.STOPPED: 4,
+}
 
 REQUEST_ACTIONS: Mapping[Request, tuple[Action | Refusal, ...]] = {
     # ............ CREATED, RUNNING, PAUSED, ENDING, STOPPED

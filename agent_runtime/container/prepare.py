@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from pyswarm.agent_runtime.bundle import build, etc_files, runtime_spec, users
-from pyswarm.agent_runtime.bundle.handover import Handover, of_daemon
+from pyswarm.agent_runtime.bundle.handover import Handover, daemon_handover
 from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
@@ -199,7 +199,7 @@ class Preparer:
 
         cgroup_files = self.cgroups.attach_files(record.id)
         has_stdin = record.config.open_stdin and not spec.process.terminal
-        handover = of_daemon(spec, cgroup_files=len(cgroup_files), has_stdin=has_stdin, files=generated)
+        handover = daemon_handover(spec, cgroup_files=len(cgroup_files), has_stdin=has_stdin, files=generated)
         opened_by_name = {"rootfs": rootfs} | (
             {} if devices is None else self.privileges.open_shared(spec, close_later)
         )
@@ -272,7 +272,7 @@ class Preparer:
             contents = etc_mounts.generate(config, spec.hostname, self.host)
             etc_mounts.write(calls, directory_fd, contents, may_be_updated=config.restartable)
         return {
-            f"file {path}": opening.inert_tree(
+            f"file {path}": opening.hardened_mount(
                 calls, directory + path.removeprefix("/etc"), is_writable=not config.read_only
             )
             for path in paths
@@ -290,7 +290,7 @@ class Preparer:
             return {}
         separate = self.privileges.own_cgroups(record.id) if record.id in self.cgroups.paths.known else {}
         return {
-            name: opening.inert_tree(
+            name: opening.hardened_mount(
                 calls,
                 str(separate.get(mount.source) or self.view.source(mount.source, record.id)),
                 is_writable="rw" in mount.options,
@@ -321,13 +321,13 @@ class Preparer:
         return layers if init_layer is None else (*layers, init_layer)
 
     def overlay(
-        self, record: ContainerRecord, directory: str, layers: Sequence[str], *, only_to_read: bool = False
+        self, record: ContainerRecord, directory: str, layers: Sequence[str], *, read_only: bool = False
     ) -> int:
         """Return the detached mount of a container's writable layer on `layers`."""
-        is_durable = record.config.restartable and not record.config.volatile and not only_to_read
+        is_durable = record.config.restartable and not record.config.volatile and not read_only
         try:
             return mounts.overlay(
-                layers, f"{directory}/upper", f"{directory}/work", at=f"{directory}/rootfs", lasts=is_durable
+                layers, f"{directory}/upper", f"{directory}/work", at=f"{directory}/rootfs", durable=is_durable
             )
         except FileNotFoundError as error:
             raise NotFound(
@@ -394,5 +394,5 @@ def _daemon_mounts(spec: Spec, handover: Handover) -> dict[str, Mount]:
 
 def memory_file(calls: SyscallBatch, content: bytes) -> int:
     file = calls.call("memfd_create", b"program", n.MFD_CLOEXEC)
-    calls.call("write", file, content, len(content), least=len(content))
+    calls.call("write", file, content, len(content), min_result=len(content))
     return file

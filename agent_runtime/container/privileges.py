@@ -53,7 +53,7 @@ class PrivilegeSetup:
         self._has_apparmor = has_apparmor
 
     @cached_property
-    def lacks(self) -> frozenset[str]:
+    def missing_features(self) -> frozenset[str]:
         return custom.missing_features(self._cgroups)
 
     def check(self, config: pb.ContainerConfig) -> None:
@@ -71,9 +71,9 @@ class PrivilegeSetup:
 
     def _check_tuning(self, tuning: Tuning, limits: types.Resources) -> None:
         raise_if_any("the container", tuning_problems(tuning, from_message(limits, Resources)))
-        has_cpusets = (tuning.cpuset_cpus or tuning.cpuset_mems) and kernel_support.CPUSET not in self.lacks
+        has_cpusets = (tuning.cpuset_cpus or tuning.cpuset_mems) and kernel_support.CPUSET not in self.missing_features
         available = {key: custom.available(self._cgroups, key) for key in ("cpus", "mems") if has_cpusets}
-        tuned.check_kernel(tuning, self.lacks, available)
+        tuned.check_kernel(tuning, self.missing_features, available)
         custom.parent_for(self._cgroups, tuning.cgroup_parent)
 
     def make_cgroup(self, container_id: str, config: pb.ContainerConfig) -> node_devices.DeviceSet:
@@ -99,7 +99,7 @@ class PrivilegeSetup:
 
     def tune(self, container_id: str, message: types.Tuning) -> None:
         """Write a tuning to the container's cgroup. Raises FailedPrecondition."""
-        tuning = kernel_support.without_unsupported(from_message(message, Tuning), self.lacks)
+        tuning = kernel_support.without_unsupported(from_message(message, Tuning), self.missing_features)
         resources = tuned.resources_of(tuning, {disk.path: _block_device(disk.path) for disk in tuning.device_limits})
         files = cgroup_files.v1_files(resources), cgroup_files.v2_files(resources)
         custom.tune(self._cgroups, container_id, *files)

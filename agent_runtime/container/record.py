@@ -33,7 +33,7 @@ class Phase(Enum):
     """The internal lifecycle phase; the API reports the coarser `state`."""
 
     CREATED = auto()
-    GONE_EARLY = auto()
+    EXITED_EARLY = auto()
     """The container's exit was reported before its start."""
     RUNNING = auto()
     PAUSED = auto()
@@ -104,7 +104,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     """The number of OOM kills detected so far."""
     health: pb.ContainerHealth | None = None
     """The last reported health; None if the container has no health check."""
-    former: PreviousRun | None = None
+    previous_run: PreviousRun | None = None
     was_stopped: bool = False
     """A stop of this restartable container was requested during this run."""
     mounts: tuple[pb.EffectiveMount, ...] = ()
@@ -129,8 +129,8 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     @property
     def last_run(self) -> PreviousRun | None:
         """Return what the next run will store as its previous run. The container must not be running."""
-        if self.outcome is None or (self.former is not None and self.process is None):
-            return self.former
+        if self.outcome is None or (self.previous_run is not None and self.process is None):
+            return self.previous_run
         return PreviousRun(self.started_at, self.outcome)
 
     @property
@@ -171,7 +171,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
         if self.outcome is not None:
             return Phase.STOPPED
         if self.process is None:
-            return Phase.CREATED if self.exited is None else Phase.GONE_EARLY
+            return Phase.CREATED if self.exited is None else Phase.EXITED_EARLY
         if self.exited is not None:
             return Phase.ENDING
         return Phase.PAUSED if self.paused else Phase.RUNNING
@@ -186,10 +186,10 @@ class ContainerRecord(msgspec.Struct, frozen=True):
 
     def to_message(self, *, removed: bool = False) -> pb.Container:
         outcome, started_at = self.outcome or ContainerOutcome(0, 0.0), self.started_at
-        if self.former is not None and self.process is None:
-            outcome, started_at = self.former.outcome, self.former.started_at
-        elif self.former is not None and self.outcome is None:
-            outcome = ContainerOutcome(0, self.former.outcome.finished_at)
+        if self.previous_run is not None and self.process is None:
+            outcome, started_at = self.previous_run.outcome, self.previous_run.started_at
+        elif self.previous_run is not None and self.outcome is None:
+            outcome = ContainerOutcome(0, self.previous_run.outcome.finished_at)
         message = pb.Container(
             id=self.id,
             config=self.config,
@@ -267,12 +267,12 @@ def check_id(container_id: str) -> None:
 def parse_signal(text: str) -> int:
     """Return the number of `SIGTERM`, `term`, `15`, `SIGRTMIN+3`, `SIGRTMAX-14`. Raises InvalidArgument."""
     name = text.strip().upper().removeprefix("SIG")
-    if number := whole_number(name, most=signal.NSIG - 1):
+    if number := whole_number(name, maximum=signal.NSIG - 1):
         return number
     realtime = signal.SIGRTMAX - signal.SIGRTMIN
-    if name.startswith("RTMIN+") and (offset := whole_number(name[6:], most=realtime)) is not None:
+    if name.startswith("RTMIN+") and (offset := whole_number(name[6:], maximum=realtime)) is not None:
         return signal.SIGRTMIN + offset
-    if name.startswith("RTMAX-") and (offset := whole_number(name[6:], most=realtime)) is not None:
+    if name.startswith("RTMAX-") and (offset := whole_number(name[6:], maximum=realtime)) is not None:
         return signal.SIGRTMAX - offset
     member = getattr(signal, f"SIG{name}", None)
     if isinstance(member, signal.Signals):

@@ -32,7 +32,7 @@ class Discovery:
     """A container and its recovered state. `pidfd` is open if it is RUNNING, unless it has only just exited."""
 
     record: ContainerRecord
-    fate: RecoveredState
+    state: RecoveredState
     pidfd: int | None = None
     reason: str = ""
 

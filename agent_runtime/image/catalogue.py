@@ -52,7 +52,7 @@ class Catalogue:
     def images(self) -> list[pb.Image]:
         by_id: dict[str, tuple[pb.Image, set[str]]] = {}
         for digest, names in sorted(self.references.by_digest().items()):
-            image = self.info(digest).listed
+            image = self.info(digest).summary
             # One image may have two manifests, for example one from a registry and one from an archive.
             by_id.setdefault(image.id, (image, set()))[1].update(names)
         images = []
@@ -63,12 +63,12 @@ class Catalogue:
 
     async def detailed(self, query: str, *, with_sizes: bool) -> list[pb.Image]:
         """Return the details of the image that `query` names, or of every image if it is empty. Raises NotFound."""
-        only_id = self.info(self.look_up(query)).listed.id if query else ""
+        only_id = self.info(self.look_up(query)).summary.id if query else ""
         images = [image for image in self.images() if only_id in ("", image.id)]
         info: dict[str, ImageInfo] = {}
         digests, tagged_times = defaultdict[str, list[str]](list), defaultdict[str, list[float]](list)
         for digest in sorted(self.references.digests()):
-            origin, image_id = self.references.origins.of(digest), self.info(digest).listed.id
+            origin, image_id = self.references.origins.of(digest), self.info(digest).summary.id
             info[image_id] = self.info(digest)
             digests[image_id] += origin.digests
             tagged_times[image_id].append(origin.tagged_at)
@@ -127,7 +127,7 @@ class Catalogue:
             # If an image has two manifests, prefer the registry's: it keeps its digest when pushed elsewhere.
             names = self.references.by_digest()
             ranked = sorted(names, key=lambda digest: (bool(names[digest]), self.info(digest).is_compressed, digest))
-            ids = {self.info(digest).listed.id: digest for digest in ranked}
+            ids = {self.info(digest).summary.id: digest for digest in ranked}
             matching = [image_id for image_id in ids if image_id.removeprefix("sha256:").startswith(prefix)]
             if len(matching) == 1:
                 return ids[matching[0]], ""
@@ -232,7 +232,7 @@ class Catalogue:
 
     def config_of(self, digest: str) -> bytes:
         """Return an image's original config bytes. Raises WrongDigest."""
-        return self._content.read(self.info(digest).listed.id)
+        return self._content.read(self.info(digest).summary.id)
 
     def info(self, digest: str) -> ImageInfo:
         if digest not in self._info:

@@ -61,8 +61,8 @@ class Exchange:
         is_named = self._catalogue.references.get(str(reference)) is not None
         offer = pb.ImageOffer(
             digest=digest,
-            size_bytes=info.listed.size_bytes,
-            architecture=info.listed.platform.architecture,
+            size_bytes=info.summary.size_bytes,
+            architecture=info.summary.platform.architecture,
             tagged_at=origin.tagged_at,
             is_own=is_named and not any(source.startswith(f"{reference.name}@") for source in origin.digests),
         )
@@ -178,7 +178,7 @@ class Exchange:
                     if not self._content.is_intact(digest_of(document)):
                         await run_to_completion(partial(self._content.put, document))
                 digest = digest_of(documents.manifest)
-                self._catalogue.references.point([str(reference)], digest, for_a_task=True)
+                self._catalogue.references.point([str(reference)], digest, for_task=True)
                 if documents.index or not request.is_of_cluster:
                     self._catalogue.references.origins.add(
                         digest, f"{reference.name}@{reference.digest}", nested_indexes=map(digest_of, nested)

@@ -19,7 +19,7 @@ class ImageInfo:
     thousands of images. Later disk corruption therefore does not affect it.
     """
 
-    listed: pb.Image
+    summary: pb.Image
     """The image's entry in an image list, without its current names."""
     chains: tuple[str, ...]
     diff_ids: tuple[str, ...]

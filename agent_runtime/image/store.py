@@ -28,7 +28,7 @@ from pyswarm.agent_runtime.image.registry.client import Registry
 from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login, callers_login, login_at
 from pyswarm.agent_runtime.image.registry.mirrors import Mirror, Mirrors
 from pyswarm.agent_runtime.image.registry.pull import KeyedLocks, Progress, Puller
-from pyswarm.agent_runtime.image.registry.push import Pushed, Pusher, Report
+from pyswarm.agent_runtime.image.registry.push import Pusher, PushResult, Report
 from pyswarm.agent_runtime.image.registry.retries import StatusCallback
 from pyswarm.agent_runtime.image.registry.shared_progress import SharedProgress
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
@@ -162,14 +162,14 @@ class ImageStore:
         login: pb.RegistryLogin | None,
         platform: str,
     ) -> LocalImage:
-        for_a_task = bool(ref.digest) and not with_recipes
+        for_task = bool(ref.digest) and not with_recipes
         async with self._adding_image(), self._pull_locks[str(ref)]:
             digest = self._references.get(str(ref)) if ref.digest and not platform else None
             if digest is not None and not self._is_present(digest, with_recipes):
                 digest = None
             if digest is None and ref.digest and self._is_present(ref.digest, with_recipes):
                 digest = ref.digest  # it is already present under another name
-                self._references.point([str(ref)], digest, for_a_task=for_a_task)
+                self._references.point([str(ref)], digest, for_task=for_task)
             if digest is None:
                 progress(pb.PullProgress(status=f"Pulling from {ref.name}"))
 
@@ -181,7 +181,7 @@ class ImageStore:
                 )
                 pulled = await self._read_remote(ref, pull, login, report_status)
                 digest = pulled.digest
-                self._references.point([str(ref)], digest, for_a_task=for_a_task)
+                self._references.point([str(ref)], digest, for_task=for_task)
                 self._references.origins.add(
                     digest, f"{ref.name}@{pulled.resolved_digest}", nested_indexes=pulled.nested_indexes
                 )
@@ -219,7 +219,7 @@ class ImageStore:
         ref = parse_reference(reference)
         return await self._read_remote(ref, partial(inspect.tags, ref=ref), login)
 
-    async def must_be_in_registry(self, reference: str) -> None:
+    async def check_in_registry(self, reference: str) -> None:
         """Raise NotFound unless a registry has REPOSITORY@DIGEST; also PermissionDenied, Unavailable."""
         ref = parse_reference(reference)
         await self._read_remote(ref, lambda registry: registry.check_manifest_exists(ref.digest))
@@ -256,14 +256,16 @@ class ImageStore:
         ref: ImageReference,
         on_status: StatusCallback = log.info,
         *,
-        reads: Iterable[str] = (),
+        pull_scopes: Iterable[str] = (),
         login: pb.RegistryLogin | None = None,
         is_push: bool = False,
     ) -> Registry:
         credentials = callers_login(login)
         if credentials == ANONYMOUS:
             credentials = await login_at(ref.registry, self._logins)
-        return Registry(ref, self._web, login=credentials, on_status=on_status, reads=tuple(reads), is_push=is_push)
+        return Registry(
+            ref, self._web, login=credentials, on_status=on_status, pull_scopes=tuple(pull_scopes), is_push=is_push
+        )
 
     async def load(self, chunks: AsyncIterator[bytes]) -> list[LocalImage]:
         """Load the images from a `docker save` or OCI layout archive.
@@ -293,7 +295,7 @@ class ImageStore:
         all_tags: bool = False,
         compression: str = "gzip",
         login: pb.RegistryLogin | None = None,
-    ) -> list[Pushed]:
+    ) -> list[PushResult]:
         """Push an image, or all images of a repository, to the registry in its name.
 
         Afterwards the name points to the manifest that the registry has. Raises InvalidReference, NotFound,
@@ -310,7 +312,7 @@ class ImageStore:
         async with self._gc_paused():
             return [await self._push(name, compression, report, login) for name in names or (str(reference),)]
 
-    async def _push(self, name: str, compression: str, report: Report, login: pb.RegistryLogin | None) -> Pushed:
+    async def _push(self, name: str, compression: str, report: Report, login: pb.RegistryLogin | None) -> PushResult:
         target = parse_reference(name)
         old_digest = self._references.get(self._catalogue.pinned(name) or name)
         if old_digest is None:
@@ -320,10 +322,10 @@ class ImageStore:
                 reason=Reason.IMAGE_NOT_FOUND,
             )
 
-        async def connect(ref: ImageReference, *, reads: Iterable[str] = ()) -> Registry:
+        async def connect(ref: ImageReference, *, pull_scopes: Iterable[str] = ()) -> Registry:
             # Layers may be fetched from other registries, which must not see the caller's login.
             return await self._registry(
-                ref, reads=reads, login=login if ref.registry == target.registry else None, is_push=True
+                ref, pull_scopes=pull_scopes, login=login if ref.registry == target.registry else None, is_push=True
             )
 
         manifest = await Pusher(self._catalogue, self._layers, connect).push(target, old_digest, compression, report)
@@ -332,7 +334,7 @@ class ImageStore:
             await run_to_completion(partial(self._content.put, manifest))
             self._references.point([name], digest)
         self._references.origins.add(digest, f"{target.name}@{digest}")
-        return Pushed(target.tag, digest, len(manifest), old_digest)
+        return PushResult(target.tag, digest, len(manifest), old_digest)
 
     async def tag(self, source: str, target: str) -> None:
         """Add a name to an image. If another image has that name, it loses it.
@@ -383,9 +385,11 @@ class ImageStore:
         a container uses (`in_use` is called with its id). With `force`, an image in use only loses its names.
         """
         digest, matched = self._catalogue.find(self._catalogue.pinned(reference) or reference)
-        image = self._catalogue.info(digest).listed
+        image = self._catalogue.info(digest).summary
         # One image may have two manifests, for example one from a registry and one from an archive.
-        manifests = [other for other in self._references.digests() if self._catalogue.info(other).listed.id == image.id]
+        manifests = [
+            other for other in self._references.digests() if self._catalogue.info(other).summary.id == image.id
+        ]
         names = sorted(name for other in manifests for name in self._references.names(other))
         if names and not matched and (pulled := self._catalogue.pulled_as(reference)):
             origins = self._references.origins
@@ -415,7 +419,7 @@ class ImageStore:
 
     async def remove_all(self, ids: Collection[str]) -> None:
         """Delete images that no container uses, with all their names. Raises ResourceExhausted."""
-        await self._forget([d for d in self._references.digests() if self._catalogue.info(d).listed.id in ids])
+        await self._forget([d for d in self._references.digests() if self._catalogue.info(d).summary.id in ids])
 
     @property
     def has_garbage(self) -> bool:
@@ -451,7 +455,7 @@ class ImageStore:
         chains = {f"sha256:{os.path.basename(layer)}" for layer in self._in_use()}
         for digest, info in self._catalogue.needed().items():
             origin = self._references.origins.of(digest)
-            blobs |= {digest, info.listed.id, *origin.indexes, *origin.nested_indexes}
+            blobs |= {digest, info.summary.id, *origin.indexes, *origin.nested_indexes}
             chains.update(info.chains)
             recipes.update(info.diff_ids)
         _add_stacks((stack for held in self.writer.holds.active.values() for stack in held), chains, recipes)

@@ -37,10 +37,10 @@ class SyscallBatch:
     def __init__(self) -> None:
         self._calls: list[Call] = []
 
-    def call(self, name: str, *arguments: int | bytes, least: int = 0, tolerated: int = 0) -> int:
+    def call(self, name: str, *arguments: int | bytes, min_result: int = 0, tolerated: int = 0) -> int:
         """Add a call. Strings end at their first NUL. A tolerated failure returns -errno, and the batch continues."""
         calls = self._calls
-        calls.append((n.SYS[name], least, tolerated, *arguments))
+        calls.append((n.SYS[name], min_result, tolerated, *arguments))
         return _FIRST_RESULT + len(calls) - 1
 
     def close(self, descriptor: int, *, tolerated: int = 0) -> None:
@@ -116,13 +116,13 @@ def make_calls(calls: list[Call]) -> list[int]:
 def make_in_python(calls: list[Call]) -> list[int]:
     """Like `make_calls`, but with ctypes."""
     results: list[int] = []
-    for number, least, tolerated, *arguments in calls:
+    for number, min_result, tolerated, *arguments in calls:
         resolved = [
             results[value - _FIRST_RESULT] if isinstance(value, int) and value >= _FIRST_RESULT else value
             for value in arguments
         ]
         result = raw_syscall(int(number), *resolved)
-        results.append(-errno.ENOSPC if 0 <= result < int(least) else result)
+        results.append(-errno.ENOSPC if 0 <= result < int(min_result) else result)
         if results[-1] < 0 and -results[-1] != tolerated:
             break
     return results

@@ -15,10 +15,11 @@ _CHUNK_BYTES = 1024 * 1024
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 
 
-def copy_directory(rootfs: int, path: str, tree: int, *, keep_own: bool = False) -> bool:
+def copy_directory(rootfs: int, path: str, tree: int, *, keep_root_attributes: bool = False) -> bool:
     """Copy the content and attributes of the directory `path` of a rootfs into the directory `tree`.
 
-    `keep_own`: leave the attributes of `tree` itself unchanged. Returns whether `path` exists. Raises OSError.
+    `keep_root_attributes`: leave the attributes of `tree` itself unchanged. Returns whether `path` exists. Raises
+    OSError.
     """
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
     try:
@@ -29,7 +30,7 @@ def copy_directory(rootfs: int, path: str, tree: int, *, keep_own: bool = False)
         target = os.open(".", flags, dir_fd=tree)
         try:
             _copy_content(source, target)
-            if not keep_own:
+            if not keep_root_attributes:
                 copy_attributes(source, target)
         finally:
             os.close(target)

@@ -25,7 +25,7 @@ from pyswarm.agent_runtime.kernel.program_format import (
     HEADER,
     MAGIC,
     NO_SLOT,
-    OPENING_TRIES,
+    OPENAT2_MAX_RETRIES,
     OPERATION,
     POINTER,
     REPORT_INDEX,
@@ -80,7 +80,7 @@ _NO_TOLERATED: dict[int, int] = {}
 
 
 def _decode(fields: tuple[Any, ...], base: int) -> _Call:
-    number, save, skip, kinds, least, *arguments, expected = fields
+    number, save, skip, kinds, min_result, *arguments, expected = fields
     slots: tuple[tuple[int, int], ...] = ()
     if kinds != _NO_KINDS:
         for position, kind in enumerate(kinds):
@@ -92,7 +92,7 @@ def _decode(fields: tuple[Any, ...], base: int) -> _Call:
     if expected != _NO_EXPECTED_ERRNOS:
         flat = EXPECTED.unpack(expected)
         tolerated = {errno: skip_count for errno, skip_count in zip(flat[::2], flat[1::2], strict=True) if errno}
-    return number, save, skip, arguments, slots, tolerated, least
+    return number, save, skip, arguments, slots, tolerated, min_result
 
 
 class Child(NamedTuple):
@@ -112,12 +112,12 @@ def clone(
     descriptors: list[int],
     *,
     into_cgroup: int | None,
-    beside: int | None = None,
+    pid_namespace: int | None = None,
     native: bool = HAS_NATIVE,
     shares_memory: bool = True,
     last: bool = False,
     others_from: int = 0,
-    opens_gate: bool = False,
+    release_at_once: bool = False,
 ) -> Child:
     """Clone a child that runs an encoded program once its start barrier is released. `descriptors` fill the first
     slots.
@@ -125,9 +125,9 @@ def clone(
     `into_cgroup` is a descriptor of the cgroup v2 directory to clone into. Joining a cgroup afterwards takes a global
     lock that has to wait for all CPUs, about 10 ms.
 
-    `beside` is a pidfd or a namespace descriptor. The child is cloned into that PID namespace, which it could not join
-    later. Set `last` if the caller will clone nothing else; its own PID namespace for children is then not restored,
-    which it may lack the permission to do.
+    `pid_namespace` is a pidfd or a namespace descriptor. The child is cloned into that PID namespace, which it could
+    not join later. Set `last` if the caller will clone nothing else; its own PID namespace for children is then not
+    restored, which it may lack the permission to do.
 
     `shares_memory` lets the child run in our memory until execve, if the executor supports that. It must be false for a
     child that waits or outlives us.
@@ -135,18 +135,18 @@ def clone(
     If `others_from` is not 0, the C executor does not copy descriptors with this number or higher to the child. This
     applies only to a child that neither shares memory nor joins a PID namespace.
 
-    If `opens_gate` is true, the barrier is released at once. Use it only for a program that waits on the barrier again
-    before it executes anything.
+    If `release_at_once` is true, the barrier is released at once. Use it only for a program that waits on the barrier
+    again before it executes anything.
 
     The child's `report` socket yields EOF when it has reached execve, or a `FAILURE` record. Raises OSError, and
     ValueError for a program of another version.
     """
-    clone_child = partial(_clone, program, descriptors, into_cgroup, native=native, opens_gate=opens_gate)
-    if beside is None:
+    clone_child = partial(_clone, program, descriptors, into_cgroup, native=native, release_at_once=release_at_once)
+    if pid_namespace is None:
         return clone_child(shares_memory=shares_memory, others_from=others_from)
     own_namespace = os.open("/proc/self/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        _set_child_pid_namespace(beside)
+        _set_child_pid_namespace(pid_namespace)
         try:
             # The processes of that namespace must not be able to reach our memory.
             return clone_child(shares_memory=False)
@@ -172,13 +172,13 @@ def _clone(
     *,
     shares_memory: bool,
     native: bool,
-    opens_gate: bool,
+    release_at_once: bool,
     others_from: int = 0,
 ) -> Child:
     gate_read, gate_write = os.pipe2(os.O_CLOEXEC)
     report_read, report_write = (end.detach() for end in socket.socketpair())
     try:
-        if opens_gate:
+        if release_at_once:
             os.write(gate_write, b"1")
         if native:
             cgroup = -1 if into_cgroup is None else into_cgroup
@@ -245,15 +245,15 @@ def _run(calls: list[_Call], slots: list[int]) -> tuple[int, int]:
     get_errno, syscall = ctypes.get_errno, _syscall
     at, end, tries = 0, len(calls), 0
     while at < end:
-        number, save, skip, arguments, slot_arguments, tolerated, least = calls[at]
+        number, save, skip, arguments, slot_arguments, tolerated, min_result = calls[at]
         for position, slot in slot_arguments:
             arguments[position] = slots[slot]
         result = syscall(number, *arguments)
-        if result < 0 and number == _OPENAT2 and get_errno() == errors.EAGAIN and tries < OPENING_TRIES:
+        if result < 0 and number == _OPENAT2 and get_errno() == errors.EAGAIN and tries < OPENAT2_MAX_RETRIES:
             tries += 1
             continue
         tries = 0
-        if result >= least:
+        if result >= min_result:
             if save != NO_SLOT:
                 slots[save] = result
             at += 1 + skip

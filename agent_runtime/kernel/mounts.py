@@ -22,12 +22,12 @@ cannot be used as a layer.
 
 
 def overlay(
-    lower: Sequence[Path | str], upper: Path | str, work: Path | str, *, at: Path | str, lasts: bool = False
+    lower: Sequence[Path | str], upper: Path | str, work: Path | str, *, at: Path | str, durable: bool = False
 ) -> int:
     """Return a detached overlay mount; `lower` is lowest first.
 
     When a normal overlay is unmounted, the kernel syncs the whole file system that holds `upper`, including other
-    writers' data, so a container's exit would wait for the disk. Unless `lasts` is set, the overlay is therefore
+    writers' data, so a container's exit would wait for the disk. Unless `durable` is set, the overlay is therefore
     volatile: neither unmounting nor syncing it flushes anything. Such an `upper` may be mounted again if the host has
     not gone down since, or if its content does not matter.
 
@@ -36,21 +36,23 @@ def overlay(
     """
     if kernel_version() >= (6, 5):  # checked rather than tried, because an older kernel would log an error
         try:
-            return _overlay_detached(lower, upper, work, lasts=lasts)
+            return _overlay_detached(lower, upper, work, durable=durable)
         except OSError as error:
             if error.errno not in (errno.EINVAL, errno.ENOSYS):
                 raise
-    return _overlay_legacy(lower, upper, work, Path(at), lasts=lasts)
+    return _overlay_legacy(lower, upper, work, Path(at), durable=durable)
 
 
-def _overlay_detached(lower: Sequence[Path | str], upper: Path | str, work: Path | str, *, lasts: bool = False) -> int:
+def _overlay_detached(
+    lower: Sequence[Path | str], upper: Path | str, work: Path | str, *, durable: bool = False
+) -> int:
     calls = SyscallBatch()
     _clear_volatile_mark(calls, work)
     context = calls.call("fsopen", b"overlay\0", n.FSOPEN_CLOEXEC)
     settings = [*((b"lowerdir+", layer) for layer in reversed(lower)), (b"upperdir", upper), (b"workdir", work)]
     for key, value in (*settings, *_DISABLED_OVERLAY_FEATURES):
         calls.call("fsconfig", context, n.FSCONFIG_SET_STRING, key, os.fsencode(value), 0)
-    if not lasts:
+    if not durable:
         calls.call("fsconfig", context, n.FSCONFIG_SET_FLAG, b"volatile", 0, 0)
     calls.call("fsconfig", context, n.FSCONFIG_CMD_CREATE, 0, 0, 0)
     mount = calls.call("fsmount", context, n.FSMOUNT_CLOEXEC, 0)
@@ -86,7 +88,7 @@ def new(kind: str, options: Sequence[str], attributes: int) -> int:
 
 
 def _overlay_legacy(
-    lower: Sequence[Path | str], upper: Path | str, work: Path | str, at: Path, *, lasts: bool = False
+    lower: Sequence[Path | str], upper: Path | str, work: Path | str, at: Path, *, durable: bool = False
 ) -> int:
     calls = SyscallBatch()
     _clear_volatile_mark(calls, work)
@@ -98,7 +100,7 @@ def _overlay_legacy(
         names = [f"/proc/self/fd/{descriptor}" for descriptor in descriptors]
         options = f"lowerdir={':'.join(names[:-2])},upperdir={names[-2]},workdir={names[-1]}"
         options += "".join(f",{key.decode()}={value}" for key, value in _DISABLED_OVERLAY_FEATURES)
-        mount("overlay", at, "overlay", 0, options if lasts else f"{options},volatile")
+        mount("overlay", at, "overlay", 0, options if durable else f"{options},volatile")
     finally:
         for descriptor in descriptors:
             os.close(descriptor)

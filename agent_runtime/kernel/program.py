@@ -85,7 +85,12 @@ _NO_KINDS, _NO_EXPECTED_ERRNOS = bytes(6), bytes(EXPECTED.size)
 
 
 def _encode(
-    call: str, arguments: tuple[Argument, ...], save: int, skip: int, tolerated: tuple[tuple[int, int], ...], least: int
+    call: str,
+    arguments: tuple[Argument, ...],
+    save: int,
+    skip: int,
+    tolerated: tuple[tuple[int, int], ...],
+    min_result: int,
 ) -> bytes:
     kinds, values = _NO_KINDS, [0, 0, 0, 0, 0, 0]
     for position, argument in enumerate(arguments):
@@ -99,7 +104,7 @@ def _encode(
     if tolerated:
         flat = [number for pair in tolerated for number in pair]
         expected = EXPECTED.pack(*flat, *[0] * (6 - len(flat)))
-    return OPERATION.pack(SYS[call], save, skip, kinds, least, *values, expected)
+    return OPERATION.pack(SYS[call], save, skip, kinds, min_result, *values, expected)
 
 
 class Writer:
@@ -151,14 +156,14 @@ class Writer:
         save: Slot | None = None,
         skip: int = 0,
         tolerated: tuple[tuple[int, int], ...] = (),
-        least: int = 0,
+        min_result: int = 0,
     ) -> None:
         """Append one call. On success, the next `skip` operations are skipped. `tolerated` lists up to three (errno,
-        skip) pairs that do not count as failures. A result below `least` fails with EPIPE.
+        skip) pairs that do not count as failures. A result below `min_result` fails with EPIPE.
         """
         assert len(tolerated) <= 3
         slot = NO_SLOT if save is None else save.index
-        encoded = _encode(name, arguments, slot, skip, tolerated, least)
+        encoded = _encode(name, arguments, slot, skip, tolerated, min_result)
         self._operations.append(Operation(name, label, encoded, self.field))
 
     def finish(self) -> Program:

@@ -30,7 +30,7 @@ EXPECTED = struct.Struct("=6H")
 POINTER = struct.Struct("=II")
 FAILURE = struct.Struct("=II")
 """The record that a failing child reports: the operation's index, and errno."""
-OPENING_TRIES = 1000
+OPENAT2_MAX_RETRIES = 1000
 """When resolving `..` below a restricted root, openat2 fails with EAGAIN if any process on the host mounts or renames
 anything meanwhile, so it has to be retried.
 """

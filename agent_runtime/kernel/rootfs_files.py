@@ -97,7 +97,7 @@ def _write_files(root: int, directory: str, contents: Mapping[str, str], links: 
         file = calls.call("openat", parent, path, flags, 0o644)
         calls.call("fchmod", file, 0o644)  # regardless of the umask
         if data:
-            calls.call("write", file, data, len(data), least=len(data))
+            calls.call("write", file, data, len(data), min_result=len(data))
         calls.close(file)
     calls.close(parent)
     calls.make()

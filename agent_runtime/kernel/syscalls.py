@@ -10,7 +10,7 @@ import os
 from contextlib import suppress
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.program_format import OPENING_TRIES, open_how
+from pyswarm.agent_runtime.kernel.program_format import OPENAT2_MAX_RETRIES, open_how
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _syscall = _libc.syscall
@@ -36,7 +36,7 @@ def raw_syscall(number: int, *arguments: int | bytes | None) -> int:
 
 def openat2(directory: int, path: str, flags: int, *, resolve: int, mode: int = 0) -> int:
     how = open_how(flags, resolve, mode)
-    for _ in range(OPENING_TRIES):
+    for _ in range(OPENAT2_MAX_RETRIES):
         with suppress(BlockingIOError):
             return syscall("openat2", directory, os.fsencode(path), how, len(how))
     raise BlockingIOError(errno.EAGAIN, f"openat2: {path} kept racing with concurrent mounts or renames")

@@ -47,7 +47,7 @@ class SystemdError(FailedPrecondition):
 class Manager:
     """A connection to the system's or the calling user's systemd."""
 
-    def __init__(self, *, of_user: bool = False) -> None:
+    def __init__(self, *, user_instance: bool = False) -> None:
         """Raises Unavailable when there is no bus."""
         import jeepney  # imported lazily: only systemd users pay for it
 
@@ -55,7 +55,7 @@ class Manager:
         self._parser = jeepney.Parser()
         self._serial = 0
         self._signals: list[tuple[Any, ...]] = []
-        path = _user_bus_path() if of_user else _SYSTEM_BUS
+        path = _user_bus_path() if user_instance else _SYSTEM_BUS
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.settimeout(_TIMEOUT_SECONDS)
         try:
@@ -65,7 +65,7 @@ class Manager:
             self._socket.close()
             raise Unavailable(
                 f"cannot connect to systemd at {path}: {error}",
-                remedy="Debian: apt-get install dbus" + ("-user-session, and log in again." if of_user else "."),
+                remedy="Debian: apt-get install dbus" + ("-user-session, and log in again." if user_instance else "."),
             ) from error
         self._call("Hello", to=_BUS)
 

@@ -22,7 +22,7 @@ def clean(root: StateRoot, container_id: str, warn: Callable[[str], None]) -> bo
         if container.cgroup:
             remove_cgroup(ContainerCgroup.of(container.cgroup))
             scope.forget(container.scope, warn)
-        if root.hooks_begun(container_id).exists():
+        if root.hooks_started_marker(container_id).exists():
             poststop = root.config(container_id).hooks.poststop
             hooks.run_and_warn("poststop", poststop, oci_state(container, STOPPED), warn)
         root.forget(container_id)

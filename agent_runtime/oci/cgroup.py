@@ -55,7 +55,7 @@ class ContainerCgroup:
         if not path:
             return cls(Cgroups(cgroup_layout.Layout({}, None), ""), "")
         parent, _, name = path.rpartition("/")
-        return cls(Cgroups(cgroup_layout.detect(cgroup_layout.V1_EVERY_CONTROLLER), parent), name)
+        return cls(Cgroups(cgroup_layout.detect(cgroup_layout.V1_ALL_CONTROLLERS), parent), name)
 
     @classmethod
     def required(cls, path: str, verb: str) -> "ContainerCgroup":

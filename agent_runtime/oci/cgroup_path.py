@@ -24,7 +24,7 @@ def choose_path(cgroups_path: str, container_id: str, resources: Resources) -> s
     """Return the path of a container's cgroup in every hierarchy, or NONE. Raises InvalidConfig."""
     if not in_user_namespace():
         return path_of(cgroups_path, container_id)
-    layout = cgroup_layout.detect(cgroup_layout.V1_EVERY_CONTROLLER)
+    layout = cgroup_layout.detect(cgroup_layout.V1_ALL_CONTROLLERS)
     if not layout.v1 and layout.unified is not None:
         path = path_of(cgroups_path, container_id)
         if not cgroups_path.startswith("/"):

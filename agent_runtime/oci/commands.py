@@ -21,9 +21,9 @@ from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import full_state, is_alive
 from pyswarm.proto.errors import InvalidArgument, NotFound
 
-__all__ = ["ENTERED", "OCI_VERSION", "UPDATE_FLAGS", "run"]
+__all__ = ["OCI_VERSION", "REEXEC_FLAG", "UPDATE_FLAGS", "run"]
 
-ENTERED = rootless.ENTERED
+REEXEC_FLAG = rootless.REEXEC_FLAG
 UPDATE_FLAGS = update.FLAGS
 DEFAULT_ROOT = Path("/run/pyswarm-oci")
 
@@ -31,7 +31,7 @@ DEFAULT_ROOT = Path("/run/pyswarm-oci")
 def run(arguments: argparse.Namespace, messages: Messages) -> int:
     """Carry out one command. Raises SwarmError, OSError."""
     root = StateRoot((arguments.root or _default_root(arguments)).absolute())
-    if rootless.is_ordinary_user():
+    if rootless.is_unprivileged():
         _enter_user_namespace(root, arguments)
     command: str = arguments.command
     if command == "spec":
@@ -52,7 +52,7 @@ def run(arguments: argparse.Namespace, messages: Messages) -> int:
 
 
 def _default_root(arguments: argparse.Namespace) -> Path:
-    is_rootless = arguments.in_user_namespace or rootless.is_ordinary_user() or rootless.is_root_in_user_namespace()
+    is_rootless = arguments.in_user_namespace or rootless.is_unprivileged() or rootless.is_root_in_user_namespace()
     return rootless.default_root() if is_rootless else DEFAULT_ROOT
 
 
@@ -74,7 +74,7 @@ def _dispatch(root: StateRoot, container: Container, arguments: argparse.Namespa
         print(json.dumps(full_state(root, container), indent=2))
     elif command == "kill":
         number = lifecycle.signal_number(arguments.signal)
-        lifecycle.kill(root, container, number, everyone=arguments.all)
+        lifecycle.kill(root, container, number, all_processes=arguments.all)
     elif command == "pause":
         lifecycle.pause(root, container)
     elif command == "resume":
@@ -105,8 +105,8 @@ def _create_options(arguments: argparse.Namespace) -> CreateOptions:
     return CreateOptions(
         id=arguments.id, bundle=arguments.bundle, console_socket=arguments.console_socket,
         pid_file=arguments.pid_file, preserved=preserved, sockets=sockets, pivot=not arguments.no_pivot,
-        new_keyring=not arguments.no_new_keyring, entered=arguments.in_user_namespace,
-        by_systemd=arguments.systemd_cgroup,
+        new_keyring=not arguments.no_new_keyring, is_in_user_namespace=arguments.in_user_namespace,
+        systemd_cgroup=arguments.systemd_cgroup,
     )  # fmt: skip
 
 
@@ -125,7 +125,7 @@ def _run(root: StateRoot, arguments: argparse.Namespace, messages: Messages) -> 
     terminals: list[int] = []
     options = _create_options(arguments)
     if not arguments.detach and not arguments.console_socket:
-        options = replace(options, keep_terminal=terminals.append)
+        options = replace(options, on_terminal=terminals.append)
     if not arguments.detach:
         syscalls.prctl(n.PR_SET_CHILD_SUBREAPER, 1)
     container = create(root, options, messages.warn)

@@ -18,7 +18,7 @@ import msgspec
 from pyswarm.agent_runtime.bundle import runtime_spec
 from pyswarm.agent_runtime.bundle.compile import compile_container
 from pyswarm.agent_runtime.bundle.drop_privileges import LISTENER, NO_FILTER, WAIT_LABEL, Filter
-from pyswarm.agent_runtime.bundle.handover import of_command_line
+from pyswarm.agent_runtime.bundle.handover import cli_handover
 from pyswarm.agent_runtime.bundle.initial_mounts import HostMounts
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
@@ -35,7 +35,7 @@ from pyswarm.agent_runtime.oci import abandoned, hooks, scope, seccomp_listener,
 from pyswarm.agent_runtime.oci.apparmor import with_checked_profile
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.cgroup_path import choose_path
-from pyswarm.agent_runtime.oci.launch import Child, clone, set_from_outside, steps_of, synchronize
+from pyswarm.agent_runtime.oci.launch import Child, clone, set_id_maps_and_oom_score, steps_of, synchronize
 from pyswarm.agent_runtime.oci.messages import timestamp
 from pyswarm.agent_runtime.oci.prepare import OpenDescriptors, host_id_of, open_all, rootfs_path, with_cgroup_mounts
 from pyswarm.agent_runtime.oci.rootless import without_user_namespace
@@ -48,7 +48,7 @@ _MAX_CONFIG_BYTES = 16 * 1024 * 1024
 
 @dataclass(frozen=True)
 class CreateOptions:
-    """The command-line options. If `keep_terminal` is set, the container's terminal is passed to that callback instead
+    """The command-line options. If `on_terminal` is set, the container's terminal is passed to that callback instead
     of being sent to a console socket.
     """
 
@@ -61,10 +61,10 @@ class CreateOptions:
     """How many of the preserved descriptors come from `LISTEN_FDS`. They come first; see sd_listen_fds(3)."""
     pivot: bool = True
     new_keyring: bool = True
-    keep_terminal: Callable[[int], None] | None = None
-    entered: bool = False
+    on_terminal: Callable[[int], None] | None = None
+    is_in_user_namespace: bool = False
     """Whether this process is already in the container's user namespace (`rootless.py`)."""
-    by_systemd: bool = False
+    systemd_cgroup: bool = False
     """Whether `linux.cgroupsPath` names a scope that systemd creates."""
 
 
@@ -109,18 +109,18 @@ def create(root: StateRoot, options: CreateOptions, warn: Callable[[str], None])
     """Create a container. Raises SwarmError, leaving nothing behind."""
     bundle = Path(os.path.realpath(options.bundle))
     spec = load(bundle / "config.json", warn)
-    if options.entered:
+    if options.is_in_user_namespace:
         spec = without_user_namespace(spec)
     rootfs = rootfs_path(spec, bundle)
-    if spec.process.terminal and options.keep_terminal is None:
+    if spec.process.terminal and options.on_terminal is None:
         terminal.check_console_socket(options.console_socket)
     if not spec.process.terminal and options.console_socket:
         raise InvalidArgument(
             "--console-socket is given, but process.terminal is not set", remedy="Omit the flag or set the field."
         )
     resources, unit = spec.linux.resources, None
-    if options.by_systemd:
-        unit = scope.scope_of(spec.linux.cgroups_path, options.id, of_user=in_user_namespace())
+    if options.systemd_cgroup:
+        unit = scope.scope_of(spec.linux.cgroups_path, options.id, user_instance=in_user_namespace())
         cgroup = ContainerCgroup.of(scope.cgroup_path_of(unit))
     else:
         cgroup = ContainerCgroup.of(choose_path(spec.linux.cgroups_path, options.id, resources))
@@ -177,7 +177,7 @@ class _Creator:
     def create(self) -> Container:
         spec = with_cgroup_mounts(self.spec, self.cgroup)
         cgroup_files = [Path(file) for file in self.cgroup.cgroups.attach_files(self.cgroup.name)]
-        handover = of_command_line(spec, cgroup_files=len(cgroup_files), in_user_namespace=in_user_namespace())
+        handover = cli_handover(spec, cgroup_files=len(cgroup_files), in_user_namespace=in_user_namespace())
         opened = OpenDescriptors(self.stack)
         bundle, rootfs = Path(self.container.bundle), Path(self.container.rootfs)
         open_all(spec, bundle, rootfs, cgroup_files, handover, opened, self.root.directory(self.options.id))
@@ -196,7 +196,7 @@ class _Creator:
         self.undo.callback(self._kill, child)
         for name in ("report", "sync"):  # close the child's ends, or we would never see EOF
             os.close(opened.by_name.pop(name))
-        set_from_outside(child, spec)
+        set_id_maps_and_oom_score(child, spec)
         chown_standard_streams(host_id_of(spec.process.user.uid, spec.linux.uid_mappings))
         container = msgspec.structs.replace(self.container, pid=child.pid, start_ticks=child.start_ticks)
         os.write(child.gate, b"1")
@@ -235,7 +235,7 @@ class _Creator:
 
     def _run_hooks(self, container: Container, child: Child) -> None:
         state, config = oci_state(container, CREATING), self.spec.hooks
-        self.root.hooks_begun(container.id).touch()
+        self.root.hooks_started_marker(container.id).touch()
         self.undo.callback(hooks.run_and_warn, "poststop", config.poststop, oci_state(container, STOPPED), self.warn)
         # The order is the specification's; prestart hooks get the status `created`, as with runc and crun.
         hooks.run_hooks("prestart", config.prestart, oci_state(container, CREATED))
@@ -248,8 +248,8 @@ class _Creator:
 
     def _hand_over_terminal(self, child: Child) -> None:
         master = terminal.fetch(child.pidfd)
-        if self.options.keep_terminal is not None:
-            self.options.keep_terminal(master)
+        if self.options.on_terminal is not None:
+            self.options.on_terminal(master)
         else:
             terminal.hand_over(self.options.console_socket, master)
 

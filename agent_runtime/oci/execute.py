@@ -196,7 +196,9 @@ def _join(
     chown_standard_streams(process.user.uid)
     slots = [pidfd, child_report, child_end.fileno(), *files]
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
-    child = executor.clone(program.encode(), slots, into_cgroup=cgroup_fd, beside=pidfd, shares_memory=False, last=True)
+    child = executor.clone(
+        program.encode(), slots, into_cgroup=cgroup_fd, pid_namespace=pidfd, shares_memory=False, last=True
+    )
     syscalls.prctl(n.PR_SET_DUMPABLE, 1)
     os.close(child.report)
     os.close(child_report)

@@ -64,7 +64,11 @@ def clone(
             stack.callback(os.close, pid_namespace_fd)
     with _time_namespace(spec):
         child = executor.clone(
-            program.encode(), list(descriptors), into_cgroup=cgroup_fd, beside=pid_namespace_fd, shares_memory=False
+            program.encode(),
+            list(descriptors),
+            into_cgroup=cgroup_fd,
+            pid_namespace=pid_namespace_fd,
+            shares_memory=False,
         )
     os.close(child.report)
     stack.callback(os.close, child.gate)
@@ -91,7 +95,7 @@ def _time_namespace(spec: Spec) -> ExitStack:
     return stack
 
 
-def set_from_outside(child: Child, spec: Spec) -> None:
+def set_id_maps_and_oom_score(child: Child, spec: Spec) -> None:
     """Set the child's ID maps and OOM score while it waits on its start pipe. Both need root on the host."""
     has_user_namespace = any(ns.type == "user" and not ns.path for ns in spec.linux.namespaces)
     if has_user_namespace:

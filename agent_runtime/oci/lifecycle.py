@@ -75,16 +75,16 @@ def _wrap_in_exec(root: StateRoot, container: Container, process: Process, hook:
     return Hook(sys.executable, (sys.executable, "-m", "pyswarm.agent_runtime.oci.main", *args), (), hook.timeout)
 
 
-def kill(root: StateRoot, container: Container, number: int, *, everyone: bool) -> None:
+def kill(root: StateRoot, container: Container, number: int, *, all_processes: bool) -> None:
     """Send a signal to the first process, or to every process of the container."""
     status = status_of(root, container)
-    if everyone:
+    if all_processes:
         for pid in ContainerCgroup.of(container.cgroup).processes():
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
         if status == STOPPED:
             return  # in a shared PID namespace, other processes can outlive the main one
-    if everyone and container.cgroup:
+    if all_processes and container.cgroup:
         pass  # already signalled above
     elif status == STOPPED:
         raise FailedPrecondition(
@@ -131,7 +131,7 @@ def delete(root: StateRoot, container: Container, warn: Callable[[str], None], *
 def _destroy(root: StateRoot, container: Container, warn: Callable[[str], None]) -> None:
     cgroup = ContainerCgroup.of(container.cgroup)
     if status_of(root, container) != STOPPED:
-        kill(root, container, signal.SIGKILL, everyone=False)
+        kill(root, container, signal.SIGKILL, all_processes=False)
         _wait_for_exit(container)
     remove_cgroup(cgroup)
     scope.forget(container.scope, warn)

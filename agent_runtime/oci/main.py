@@ -34,7 +34,7 @@ def main() -> None:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="pyswarm-oci", description="Run containers from OCI bundles.")
     parser.add_argument("--root", type=Path, help=f"directory for container state ({commands.DEFAULT_ROOT})")
-    parser.add_argument(commands.ENTERED, action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument(commands.REEXEC_FLAG, action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--log", type=_path, default="", help="write errors to this file as well")
     parser.add_argument("--log-format", choices=("text", "json"), default="text")
     parser.add_argument("--debug", action="store_true", help="accepted for runc compatibility; has no effect")

@@ -193,7 +193,7 @@ def _copy_up(mount: Mount, rootfs: int) -> int:
     tree = mounts.new("tmpfs", options.data, attributes & ~n.MOUNT_ATTR_RDONLY)
     try:
         sets_root_attributes = any(data.startswith(_ROOT_ATTRIBUTE_OPTIONS) for data in options.data)
-        copy_directory(rootfs, mount.destination, tree, keep_own=sets_root_attributes)
+        copy_directory(rootfs, mount.destination, tree, keep_root_attributes=sets_root_attributes)
         mounts.change(tree, add=attributes & n.MOUNT_ATTR_RDONLY, propagation=n.MS_PRIVATE)
     except BaseException:
         os.close(tree)

@@ -28,7 +28,7 @@ from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace, own
 from pyswarm.agent_runtime.kernel.syscalls import syscall, unshare
 from pyswarm.proto.errors import FailedPrecondition
 
-ENTERED = "--in-user-namespace"
+REEXEC_FLAG = "--in-user-namespace"
 """The flag that is added when the program re-executes itself."""
 
 
@@ -37,7 +37,7 @@ class CannotMapIds(FailedPrecondition):
     remedy = "Grant the user subordinate ids in /etc/subuid and /etc/subgid, and install newuidmap (Debian: uidmap)."
 
 
-def is_ordinary_user() -> bool:
+def is_unprivileged() -> bool:
     """Whether we lack the host privileges that creating a container needs."""
     return "CAP_SYS_ADMIN" not in own_capabilities("CapEff")
 
@@ -100,7 +100,7 @@ def _reexec() -> NoReturn:
     os.setresuid(0, 0, 0)
     argument_count = len(sys.argv) - 1
     program = sys.orig_argv[: len(sys.orig_argv) - argument_count]
-    os.execv(sys.executable, [*program, ENTERED, *sys.argv[1:]])
+    os.execv(sys.executable, [*program, REEXEC_FLAG, *sys.argv[1:]])
 
 
 def _start_helper(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> tuple[int, int, int]:

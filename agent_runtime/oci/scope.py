@@ -31,25 +31,25 @@ _CPUSET_PROPERTIES = {"cpuset.cpus": "AllowedCPUs", "cpuset.mems": "AllowedMemor
 
 @dataclass(frozen=True)
 class Scope:
-    """If `of_user` is set, the scope belongs to the calling user's systemd instance."""
+    """If `user_instance` is set, the scope belongs to the calling user's systemd instance."""
 
     name: str
     slice: str
-    of_user: bool = False
+    user_instance: bool = False
 
 
-def scope_of(cgroups_path: str, container_id: str, *, of_user: bool = False) -> Scope:
+def scope_of(cgroups_path: str, container_id: str, *, user_instance: bool = False) -> Scope:
     """Return the scope that `linux.cgroupsPath` names as `slice:prefix:name`. Pure; raises InvalidConfig."""
-    default_slice = "user.slice" if of_user else "system.slice"
+    default_slice = "user.slice" if user_instance else "system.slice"
     if not cgroups_path:
-        return Scope(f"pyswarm-oci-{container_id}.scope", default_slice, of_user)
+        return Scope(f"pyswarm-oci-{container_id}.scope", default_slice, user_instance)
     parts = cgroups_path.split(":")
     if len(parts) != 3 or not parts[2] or "/" in cgroups_path:
         reject("linux.cgroupsPath", f"{cgroups_path!r} is not slice:prefix:name, which --systemd-cgroup requires")
     if parts[0] and not parts[0].endswith(".slice"):
         reject("linux.cgroupsPath", f"{parts[0]!r} is not a slice: the name must end in .slice")
     name = f"{parts[1]}-{parts[2]}.scope" if parts[1] else f"{parts[2]}.scope"
-    return Scope(name, parts[0] or default_slice, of_user)
+    return Scope(name, parts[0] or default_slice, user_instance)
 
 
 def directory_of(slice_name: str) -> str:
@@ -97,7 +97,7 @@ def _mask(numbers: str) -> bytes:
 
 def cgroup_path_of(scope: Scope) -> str:
     """Return the path of a scope's cgroup. Raises FailedPrecondition without systemd and cgroup v2."""
-    layout = cgroup_layout.detect(cgroup_layout.V1_EVERY_CONTROLLER)
+    layout = cgroup_layout.detect(cgroup_layout.V1_ALL_CONTROLLERS)
     if not systemd.RUNTIME_DIRECTORY.is_dir() or layout.v1 or layout.unified is None:
         raise FailedPrecondition(
             "--systemd-cgroup needs a host that runs systemd and uses only cgroup v2",
@@ -105,8 +105,8 @@ def cgroup_path_of(scope: Scope) -> str:
             "--cgroup-manager cgroupfs for podman.",
         )
     manager_cgroup = ""
-    if scope.of_user:
-        with systemd.Manager(of_user=True) as manager:
+    if scope.user_instance:
+        with systemd.Manager(user_instance=True) as manager:
             manager_cgroup = manager.cgroup()
     return f"{manager_cgroup}/{directory_of(scope.slice)}/{scope.name}".strip("/")
 
@@ -129,7 +129,7 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
             ("CollectMode", ("s", "inactive-or-failed")),
             *properties(cgroup_files.v2_files(resources)),
         ]
-        with systemd.Manager(of_user=scope.of_user) as manager:
+        with systemd.Manager(user_instance=scope.user_instance) as manager:
             _start(manager, scope.name, placeholder, unit_properties)
         yield
     finally:
@@ -171,7 +171,7 @@ def forget(name: str, warn: Callable[[str], None]) -> None:
     """
     if name:
         try:
-            with systemd.Manager(of_user=in_user_namespace()) as manager:
+            with systemd.Manager(user_instance=in_user_namespace()) as manager:
                 manager.stop(name)
         except SwarmError as error:
             warn(f"failed to stop {name}: {error.message}")
@@ -181,5 +181,5 @@ def limit(scope: Scope, resources: Resources, current: cgroup_files.CurrentLimit
     """Update the scope's properties, so that systemd preserves the changed limits."""
     changed = properties(cgroup_files.v2_files(resources, current))
     if changed:
-        with systemd.Manager(of_user=scope.of_user) as manager:
+        with systemd.Manager(user_instance=scope.user_instance) as manager:
             manager.set_properties(scope.name, changed)

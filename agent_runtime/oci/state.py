@@ -138,7 +138,7 @@ class StateRoot:
     def _claim_file(self, container_id: str) -> Path:
         return self.directory(container_id) / "claim.json"
 
-    def hooks_begun(self, container_id: str) -> Path:
+    def hooks_started_marker(self, container_id: str) -> Path:
         """A marker file that exists once a hook may have run."""
         return self.directory(container_id) / "hooks-begun"
 

@@ -114,7 +114,7 @@ def _copy(source: int, staging: Path, target: str, mark: str) -> None:
     try:
         staging.mkdir(mode=0o700)
         with closing_descriptor(os.open(staging, _OPEN_FLAGS | os.O_NOFOLLOW)) as tree:
-            copy_directory(source, ".", tree, keep_own=True)
+            copy_directory(source, ".", tree, keep_root_attributes=True)
             _copy_root_attributes(source, staging.parent)
             syncfs(tree)
         move_into_volume(staging, staging.parent, mark)

@@ -149,7 +149,7 @@ class Volumes:
 
     def check_not_lost(self, name: str) -> None:
         """Raise FailedPrecondition if a container would get an empty volume instead of a service's lost data."""
-        if self.required is not None and (service := self.required.lost_to(name)):
+        if self.required is not None and (service := self.required.affected_service(name)):
             raise FailedPrecondition(
                 f"volume {name} had data of service {service}, and is no longer on this node",
                 remedy=f"On a manager, `pyswarm why {service}` lists the ways to get the data back. To start with an "

@@ -9,7 +9,7 @@ from pyswarm.cli.client.standalone import connect_standalone
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.containers.container_rows import StoredContainer, published_ports
-from pyswarm.common.clients.container_lookup import lookup_container, resolve_bounds
+from pyswarm.common.clients.container_lookup import lookup_container, resolve_before_and_since
 from pyswarm.common.docker_api import container_list
 from pyswarm.common.docker_api.container_state import ContainerView, join_records
 from pyswarm.common.docker_api.filters import Filters
@@ -45,7 +45,7 @@ class ContainersClient:
 
     async def listed(self, filters: Filters | None = None, *, with_stopped: bool = True) -> list[StoredContainer]:
         """List the matching containers, including the ports and pending restarts that only the worker knows."""
-        filters = await resolve_bounds(filters or Filters(), self.find)
+        filters = await resolve_before_and_since(filters or Filters(), self.find)
         containers, images = await self.snapshot(filters)
         matching = container_list.filter_containers(containers, images, filters, include_all=with_stopped)
         return [_container(view.container, view.standalone if view.is_standalone else None) for view in matching]

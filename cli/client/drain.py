@@ -15,13 +15,13 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc
 
-LOOK_SECONDS = 0.25
-CALL_SECONDS = 3.0
+POLL_SECONDS = 0.25
+CALL_TIMEOUT_SECONDS = 3.0
 
-UNHEARD_SECONDS = 10.0
+NO_RESPONSE_TIMEOUT_SECONDS = 10.0
 """How long to retry when no manager answers: enough for a few elections. Without managers, no task moves anyway."""
 
-NO_MOVE_SECONDS = 15.0
+VOLUME_MOVE_WAIT_SECONDS = 15.0
 """How long to wait for the next move of a cluster volume to begin: enough for two retries."""
 
 
@@ -39,7 +39,7 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
 
     try:
         async with asyncio.timeout_at(deadline):
-            while now() - last_response_at < UNHEARD_SECONDS:
+            while now() - last_response_at < NO_RESPONSE_TIMEOUT_SECONDS:
                 try:
                     response = await pool.call(request_drain)
                 except (Unavailable, NotLeader) as error:
@@ -53,7 +53,7 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
                     problem = f"timed out; tasks left: {tasks_left}"
                     if response.seconds_left <= 0:
                         break
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
     except TimeoutError:
         return problem
     except SwarmError as error:
@@ -74,7 +74,7 @@ async def drain_volumes(
     pool, now = open_manager_pool(paths, node), asyncio.get_running_loop().time
     progress_at, reported = now(), ""
     try:
-        while volumes and now() - progress_at < NO_MOVE_SECONDS:
+        while volumes and now() - progress_at < VOLUME_MOVE_WAIT_SECONDS:
             try:
                 response = await pool.call(partial(_request_drain, seconds=0.0 if stops_tasks else None))
             except SwarmError as error:
@@ -85,7 +85,7 @@ async def drain_volumes(
                 line = f"cluster volumes left on this node: {len(volumes)}"
             if volumes and line != reported:
                 say(reported := line)
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
     finally:
         await pool.close()
     return volumes
@@ -93,5 +93,5 @@ async def drain_volumes(
 
 async def _request_drain(channel: grpc.aio.Channel, *, seconds: float | None) -> pb.DrainResponse:
     stub = dispatcher_pb2_grpc.DispatcherStub(channel)
-    response: pb.DrainResponse = await stub.Drain(pb.DrainRequest(seconds=seconds), timeout=CALL_SECONDS)
+    response: pb.DrainResponse = await stub.Drain(pb.DrainRequest(seconds=seconds), timeout=CALL_TIMEOUT_SECONDS)
     return response

@@ -31,7 +31,7 @@ async def follow_events(
     Messages for which `is_event` is false are notices, and are not deduplicated. Raises Unavailable if reconnecting
     fails for too long.
     """
-    retry, last_at, delivered = ReconnectPolicy(may_be_silent=True), 0.0, set[bytes]()
+    retry, last_at, delivered = ReconnectPolicy(may_be_idle=True), 0.0, set[bytes]()
     start = since
     while True:
         try:

@@ -15,10 +15,10 @@ from pyswarm.proto.legacy_imports import serve_old_names
 REPLY_TIMEOUT_SECONDS = 300.0
 """Idle timeout for pyswarmd's reply. Release 7de8cba sends nothing while it waits, for up to three minutes."""
 
-KNOCK_SECONDS = 3.0
+CONNECT_TIMEOUT_SECONDS = 3.0
 """Timeout for probing a manager's port. It allows for a retransmitted SYN, which TCP sends after one second."""
 
-PAUSES = Backoff(first_seconds=0.5, cap_seconds=5.0)
+RETRY_BACKOFF = Backoff(first_seconds=0.5, cap_seconds=5.0)
 
 
 def is_node_already(error: FailedPrecondition) -> bool:
@@ -77,7 +77,7 @@ async def join_any(
             raise _join_failed(remotes, reasons, wait_seconds)
         if not retries:
             say(f"waiting for a manager, for {deadline - now():.0f} s at most")
-        await asyncio.sleep(min(PAUSES.delay_seconds(retries, random.random()), deadline - now()))
+        await asyncio.sleep(min(RETRY_BACKOFF.delay_seconds(retries, random.random()), deadline - now()))
         retries += 1
 
 
@@ -101,7 +101,7 @@ async def _reachable_managers(remotes: Sequence[str]) -> list[str]:
 async def _accepts_connection(remote: str) -> bool:
     host, _, port = remote.rpartition(":")
     with suppress(OSError, UnicodeError, OverflowError):
-        async with asyncio.timeout(KNOCK_SECONDS):
+        async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
             # Join requests go to the cluster port plus one.
             _, writer = await asyncio.open_connection(host.strip("[]"), int(port) + 1)
         writer.close()

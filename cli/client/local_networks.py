@@ -24,7 +24,7 @@ from pyswarm.proto.v1 import networks_pb2, types_pb2
 if TYPE_CHECKING:
     from pyswarm.proto.v1.local_pb2_grpc import LocalAsyncStub, LocalNetworksAsyncStub
 
-CONNECT_SECONDS = 60.0
+CONNECT_TIMEOUT_SECONDS = 60.0
 """Timeout for connecting or disconnecting a container. The worker may have to wait for the managers and a lock."""
 
 
@@ -53,11 +53,11 @@ class LocalNetworksClient:
         request = pb.ConnectOwnContainerRequest(
             container=container, endpoint=to_message(endpoint, pb.StandaloneEndpoint)
         )
-        await self._stub.ConnectOwnContainer(request, timeout=CONNECT_SECONDS)
+        await self._stub.ConnectOwnContainer(request, timeout=CONNECT_TIMEOUT_SECONDS)
 
     async def disconnect(self, container: str, network: str) -> None:
         request = pb.DisconnectOwnContainerRequest(container=container, network=network)
-        await self._stub.DisconnectOwnContainer(request, timeout=CONNECT_SECONDS)
+        await self._stub.DisconnectOwnContainer(request, timeout=CONNECT_TIMEOUT_SECONDS)
 
     async def id_of(self, container: str) -> str:
         request = pb.ContainerSelector(container=container)

@@ -22,7 +22,7 @@ from pyswarm.proto.model.networks import BRIDGE, HOST, NONE
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 
-LINK_SECONDS = 15.0
+LINK_TIMEOUT_SECONDS = 15.0
 """How long a node may take to learn of a container's new interface from the managers and create it."""
 _POLL_SECONDS = 0.02
 
@@ -64,7 +64,7 @@ def _built_in_of(config: pb.ContainerConfig) -> str:
 async def until_link(container: LiveContainer, address: str, *, is_there: bool) -> None:
     """Wait until the container has the address (or no longer has it), or has exited. Raises OutcomeUnknown."""
     try:
-        async with asyncio.timeout(LINK_SECONDS):
+        async with asyncio.timeout(LINK_TIMEOUT_SECONDS):
             # Poll: the kernel announces new addresses only inside the container's namespace, which the CLI does not
             # enter.
             while (addresses := addresses_of(container.pid)) is not None and (address in addresses) != is_there:  # noqa: ASYNC110
@@ -72,7 +72,7 @@ async def until_link(container: LiveContainer, address: str, *, is_there: bool) 
     except TimeoutError as error:
         state = "does not have" if is_there else "still has"
         raise OutcomeUnknown(
-            f"the change is stored, but after {LINK_SECONDS:g} seconds {container.name} {state} {address}",
+            f"the change is stored, but after {LINK_TIMEOUT_SECONDS:g} seconds {container.name} {state} {address}",
             remedy="The change is applied once this node receives it. Check that its worker is running: "
             "`pyswarm info`.",
         ) from error

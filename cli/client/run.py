@@ -8,7 +8,7 @@ from pyswarm.common.deferred_loop import run_with_deferred_loop
 
 T = TypeVar("T")
 
-TIDYING_SECONDS = 3.0
+CLEANUP_SECONDS = 3.0
 """How long a command may take to clean up after a signal."""
 
 
@@ -22,7 +22,7 @@ def run(command: Coroutine[Any, Any, T]) -> T:
     with closing(command):
         from pyswarm.cli.transport.event_loop import run_on_event_loop
 
-        return run_on_event_loop(command, cleanup_seconds=TIDYING_SECONDS)
+        return run_on_event_loop(command, cleanup_seconds=CLEANUP_SECONDS)
 
 
 def run_query(query: Coroutine[Any, Any, T]) -> T:

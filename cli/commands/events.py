@@ -87,7 +87,7 @@ def _warn_about_gap(history_start: float, since: float) -> None:
 def _matches_filters(event: pb.ClusterEvent, filters: Filters) -> bool:
     """Values of one filter key are ORed, different keys are ANDed."""
     attributes = event.attributes
-    for key, values in filters.given.items():
+    for key, values in filters.by_key.items():
         if key == "task" and event.type == "task":
             task = named_candidate(event.id, f"{attributes['name']}.{event.id}", nodes=[attributes.get("node", "")])
             actual = {value for value in values if any_refers_to([value], task)}

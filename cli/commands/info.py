@@ -21,7 +21,7 @@ from pyswarm.cli.view.cluster.info import (
     with_docker_fields,
 )
 from pyswarm.common.node.full_disk import full_disk
-from pyswarm.common.node.settings_file import settings_in_force
+from pyswarm.common.node.settings_file import effective_settings
 from pyswarm.proto.errors import Locked, SwarmError, Unavailable
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ async def _info(settings: Settings) -> dict[str, Any]:
     if settings.is_remote:
         return await _query_manager(settings)
     status = await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)
-    effective = settings_in_force(settings.paths)
+    effective = effective_settings(settings.paths)
     details = {**node_info(status), **await runtime_summary(settings), "Warnings": list(effective.warnings)}
     if status.get("engine_address"):
         details.pop("SecurityOptions", None)  # they describe pyswarm's runtime

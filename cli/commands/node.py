@@ -250,9 +250,9 @@ async def _wait_for_role(
     from pyswarm.cli.commands.node_roles import wait_for_roles
 
     changed = [replace(node, spec=replace(node.spec, role=role)) for node in nodes]
-    is_leaving = role is Role.WORKER and any(node.id == connected_id for node in nodes)
+    demotes_self = role is Role.WORKER and any(node.id == connected_id for node in nodes)
     with continues_in_background():
-        return await wait_for_roles(client, changed, is_leaving=is_leaving)
+        return await wait_for_roles(client, changed, demotes_self=demotes_self)
 
 
 async def _connected_manager_last(client: ControlClient, names: Sequence[str]) -> Sequence[str]:

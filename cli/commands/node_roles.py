@@ -15,23 +15,25 @@ from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState, Role
 
 WAIT_SECONDS: Final = 20.0
-QUIET_SECONDS: Final = 3.0
+NOTICE_DELAY_SECONDS: Final = 3.0
 POLL_SECONDS: Final = 0.1
 READ_SECONDS_MAX: Final = 3.0
 
 
-async def wait_for_roles(client: ControlClient, changed: Sequence[Node], *, is_leaving: bool) -> dict[str, SwarmError]:
+async def wait_for_roles(
+    client: ControlClient, changed: Sequence[Node], *, demotes_self: bool
+) -> dict[str, SwarmError]:
     """Wait for the role changes. Return the errors that the user must fix, by node id; slow changes only get a warning.
 
-    `changed` has the nodes with their new specs. `is_leaving` means that the connected manager is being demoted.
+    `changed` has the nodes with their new specs. `demotes_self` means that the connected manager is being demoted.
     """
     pending = [node for node in changed if pending_role_change(node)]
     began_at, has_notified = SYSTEM_CLOCK.monotonic(), False
-    while pending := await _still_pending(client, pending, is_leaving=is_leaving):
+    while pending := await _still_pending(client, pending, demotes_self=demotes_self):
         waited_seconds = SYSTEM_CLOCK.monotonic() - began_at
         if waited_seconds >= WAIT_SECONDS:
             break
-        if waited_seconds >= QUIET_SECONDS and not has_notified:
+        if waited_seconds >= NOTICE_DELAY_SECONDS and not has_notified:
             has_notified = True
             echo_stderr(f"Waiting for the new role of {', '.join(map(node_name, pending))} to take effect.")
         await sleep(POLL_SECONDS)
@@ -40,13 +42,13 @@ async def wait_for_roles(client: ControlClient, changed: Sequence[Node], *, is_l
     return errors
 
 
-async def _still_pending(client: ControlClient, pending: list[Node], *, is_leaving: bool) -> list[Node]:
+async def _still_pending(client: ControlClient, pending: list[Node], *, demotes_self: bool) -> list[Node]:
     try:
         async with timeout(READ_SECONDS_MAX):
             nodes = [await client.node(node.id) for node in pending]
     except (SwarmError, TimeoutError):
         # A demoted manager stops answering. Otherwise the leader may be changing, and the next poll tries again.
-        return [] if is_leaving else pending
+        return [] if demotes_self else pending
     return [node for node in nodes if pending_role_change(node)]
 
 

@@ -64,7 +64,7 @@ def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Wa
     return [by_name[spec.name] for spec in specs]
 
 
-def without_restart_of_awaited(
+def with_one_shot_restart_defaults(
     services: Section, specs: Sequence[ServiceSpec], warnings: Warnings
 ) -> list[ServiceSpec]:
     """Use `restart: "no"` as the default for services that others wait on to complete, as Compose does.

@@ -189,7 +189,7 @@ def _pids_limit(limits: Section) -> int:
     """Return the PID limit, or 0 if it is unset. In the file, 0 and -1 both mean no limit."""
     if limits.get("pids") is None:
         return 0
-    return max(limits.integer("pids", least=-1), 0) or PIDS_MAX
+    return max(limits.integer("pids", minimum=-1), 0) or PIDS_MAX
 
 
 def _generic_resources(reservations: Section, warnings: Warnings) -> tuple[GenericResource, ...]:
@@ -235,7 +235,7 @@ def _restart(service: Section) -> RestartPolicy:
     node = service.table.entries["restart"]
     text = node.text if isinstance(node, Scalar) else ""
     name, colon, count = text.partition(":")
-    attempts = whole_number(count, most=MAX_ATTEMPTS) if colon else 0
+    attempts = whole_number(count, maximum=MAX_ATTEMPTS) if colon else 0
     if name not in _RESTARTS or attempts is None or (colon and name != "on-failure"):
         raise service.type_error("restart", node, f"one of {', '.join(_RESTARTS)}, on-failure:COUNT")
     return RestartPolicy(condition=_RESTARTS[name], max_attempts=attempts)
@@ -259,7 +259,7 @@ def _placement(service: Section, deploy: Section, warnings: Warnings) -> Placeme
         max_replicas=placement.integer("max_replicas_per_node"),
         affinities=placement.texts("affinities"),
         strategy=placement.choice("strategy", _STRATEGIES, Placement().strategy),
-        priority=placement.integer("priority", least=-PRIORITY_MAX),
+        priority=placement.integer("priority", minimum=-PRIORITY_MAX),
     )
 
 

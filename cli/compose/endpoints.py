@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.cli.compose.document import FilePosition, Node, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import PORT
-from pyswarm.cli.compose.merge import latest
+from pyswarm.cli.compose.merge import drop_replaced
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.routes import is_route
 from pyswarm.common.values.ports import (
@@ -56,7 +56,7 @@ def _entries(service: Section, warnings: Warnings) -> Sequence[tuple[Node, PortC
     """Return each port with its entry, omitting those that a later file replaces."""
     nodes = [node for node in service.items("ports") if not is_route(node)]
     entries = [(node, (node, port)) for node in nodes for port in _ports(service, node, warnings)]
-    return latest(entries, lambda entry: _identity(entry[1]))
+    return drop_replaced(entries, lambda entry: _identity(entry[1]))
 
 
 def _identity(port: PortConfig) -> tuple[int, str] | None:
@@ -94,7 +94,7 @@ def _long_ports(port: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     config = PortConfig(
         name=port.text("name"),
         protocol=protocol,
-        target_port=_port_number(port, "target", least=1),
+        target_port=_port_number(port, "target", minimum=1),
         publish_mode=port.choice("mode", _PUBLISH_MODES, PublishMode.INGRESS),
     )
     return tuple(replace(config, published_port=number) for number in _published_numbers(port))
@@ -105,14 +105,14 @@ def _published_numbers(port: Section) -> Iterable[int]:
         return (0,)
     if "-" in port.text("published")[1:]:
         return port.parsed("published", lambda text: port_range(text, text), range(0))
-    return (_port_number(port, "published", least=0),)
+    return (_port_number(port, "published", minimum=0),)
 
 
-def _port_number(port: Section, key: str, *, least: int) -> int:
+def _port_number(port: Section, key: str, *, minimum: int) -> int:
     node = port.get(key)
-    if node is None and least:
+    if node is None and minimum:
         raise failure(port.location, f"{port.path} has no {key}", "Write target: the port inside the container.")
-    number = port.integer(key, least=least)
+    number = port.integer(key, minimum=minimum)
     if number > PORT_MAX and node is not None:
         raise port.type_error(key, node, f"at most {PORT_MAX}")
     return number

@@ -1,7 +1,7 @@
 """Merge several Compose files into one tree, key by key; the later file wins.
 
 Mappings are merged, lists are joined without duplicates, and a command or a network's subnets are replaced whole. Ports
-and mounts are joined here; `latest` drops overridden ones after they have been parsed. Steps of `pre_start` are
+and mounts are joined here; `drop_replaced` drops overridden ones after they have been parsed. Steps of `pre_start` are
 merged if they have the same name.
 """
 
@@ -104,21 +104,21 @@ def _as_list(node: Node) -> Node:
     return Sequence((node,), node.location) if isinstance(node, Scalar) and not node.is_null else node
 
 
-def latest(entries: abc.Sequence[tuple[Node, T]], identity: Callable[[T], Hashable]) -> tuple[T, ...]:
+def drop_replaced(entries: abc.Sequence[tuple[Node, T]], identity: Callable[[T], Hashable]) -> tuple[T, ...]:
     """Drop each entry whose identity also appears in a later file. An identity of None matches nothing.
 
     Two such entries in one file are a mistake, and are left for validation to refuse.
     """
-    return latest_of(entries, lambda value: () if (key := identity(value)) is None else (key,))
+    return drop_replaced_by_keys(entries, lambda value: () if (key := identity(value)) is None else (key,))
 
 
-def latest_of(
+def drop_replaced_by_keys(
     entries: abc.Sequence[tuple[Node, T]],
     keys_of: Callable[[T], Iterable[Hashable]],
     *,
     is_replaced: Callable[[Iterable[object]], bool] = any,
 ) -> tuple[T, ...]:
-    """Like `latest`, for entries with several keys. `is_replaced` says if `any` or `all` must be overridden."""
+    """Like `drop_replaced`, for entries with several keys. `is_replaced` says if `any` or `all` must be overridden."""
     remaining = []
     later: dict[Hashable, set[str]] = {}
     """For each key, the later files that have an entry with it."""

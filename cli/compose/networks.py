@@ -19,7 +19,7 @@ from pyswarm.proto.model.objects import STACK_LABEL
 DEFAULT = "default"
 """The network for services that do not list any."""
 
-FOR_DOCKER = {"enable_ipv6": "x-enable-ipv6", "ipam": "x-ipam"}
+EXTENSION_KEYS = {"enable_ipv6": "x-enable-ipv6", "ipam": "x-ipam"}
 """The `x-` keys under which `stack config` writes what `docker stack deploy` would otherwise reject."""
 
 BRIDGE_OPTIONS = "com.docker.network.bridge."
@@ -134,7 +134,7 @@ def _spec(network: DeclaredNetwork, stack: str, warnings: Warnings) -> NetworkSp
 
 
 def _key(entry: Section, key: str) -> str:
-    return FOR_DOCKER[key] if entry.get(FOR_DOCKER[key]) is not None else key
+    return EXTENSION_KEYS[key] if entry.get(EXTENSION_KEYS[key]) is not None else key
 
 
 def texts_by_name(section: Section, key: str) -> dict[str, str]:

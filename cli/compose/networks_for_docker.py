@@ -7,7 +7,7 @@ and networks.py reads.
 from collections.abc import Callable, Mapping
 
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table
-from pyswarm.cli.compose.networks import BRIDGE_OPTIONS, FOR_DOCKER
+from pyswarm.cli.compose.networks import BRIDGE_OPTIONS, EXTENSION_KEYS
 from pyswarm.proto.model.networks import BRIDGE, OVERLAY
 
 
@@ -36,9 +36,9 @@ def _network(network: Table) -> Table:
         }
         changed["driver_opts"] = _with_entries(overlay_options, empty)
     if "enable_ipv6" in values:
-        changed[FOR_DOCKER["enable_ipv6"]] = values["enable_ipv6"]
+        changed[EXTENSION_KEYS["enable_ipv6"]] = values["enable_ipv6"]
     if isinstance(ipam := values.get("ipam"), Table) and (plain := _docker_ipam(ipam)) is not None:
-        changed |= {"ipam": plain, FOR_DOCKER["ipam"]: ipam}
+        changed |= {"ipam": plain, EXTENSION_KEYS["ipam"]: ipam}
     return _with_entries(_filter_keys(network, lambda key: key in values and not key.startswith("enable_ipv")), changed)
 
 

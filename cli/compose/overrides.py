@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable, Iterable
 from pyswarm.cli.compose.containers.companions import map_container_tables
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.merge import latest_of
+from pyswarm.cli.compose.merge import drop_replaced_by_keys
 from pyswarm.cli.compose.routes import is_route, read_route
 from pyswarm.common.rules.windows import split_short_mount
 from pyswarm.common.values.ports import parse_short_port, without_address
@@ -30,7 +30,7 @@ def _drop_overridden(service: Table) -> Table:
         node = entries.get(key)
         if isinstance(node, Sequence):
             pairs = [(item, item) for item in node.items]
-            entries[key] = Sequence(latest_of(pairs, keys_of, is_replaced=is_replaced), node.location)
+            entries[key] = Sequence(drop_replaced_by_keys(pairs, keys_of, is_replaced=is_replaced), node.location)
     return Table(entries, service.keys, service.location)
 
 

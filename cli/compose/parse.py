@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyswarm.cli.compose.containers.companions import companion_entries, map_container_tables
 from pyswarm.cli.compose.containers.mounts import MountSources
 from pyswarm.cli.compose.containers.variables import ReadText, with_env_files_inlined
-from pyswarm.cli.compose.dependencies import without_cycles, without_restart_of_awaited
+from pyswarm.cli.compose.dependencies import with_one_shot_restart_defaults, without_cycles
 from pyswarm.cli.compose.document import (
     FilePosition,
     Node,
@@ -28,7 +28,7 @@ from pyswarm.cli.compose.networks_for_docker import with_networks_for_docker
 from pyswarm.cli.compose.overrides import without_overridden
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import StackData, declared_payloads
-from pyswarm.cli.compose.serialize import text_of
+from pyswarm.cli.compose.serialize import serialize_tree
 from pyswarm.cli.compose.service import StackContext, service_of
 from pyswarm.cli.compose.service_networks import service_networks_of
 from pyswarm.cli.compose.volumes import volumes_of
@@ -130,7 +130,7 @@ def _stack_of(
     names = services.table.entries.keys()
     context = StackContext(stack, environment, unread, secrets, configs, sources, read_text, names, networks.of_service)
     specs = [_service(services, name, context, warnings) for name in names]
-    specs = without_restart_of_awaited(services, without_cycles(services, specs, warnings), warnings)
+    specs = with_one_shot_restart_defaults(services, without_cycles(services, specs, warnings), warnings)
     return StackFile(
         tuple(specs),
         warnings.lines(),
@@ -167,12 +167,12 @@ def merged_text(
     tree = with_networks_for_docker(without_overridden(reduce(merge_tables, _documents(files, interpolation))))
     if environment is not None:
         tree = map_container_tables(tree, lambda section: with_env_files_inlined(section, environment, read_text))
-    return text_of(tree, has_variables=interpolation is None)
+    return serialize_tree(tree, has_variables=interpolation is None)
 
 
 def tree_text(tree: Table) -> str:
     """Return a stack file for which `parse_stack` gives the same result as `parse_tree(tree)`."""
-    return text_of(with_networks_for_docker(tree), has_variables=False)
+    return serialize_tree(with_networks_for_docker(tree), has_variables=False)
 
 
 def check_stack_name(stack: str) -> None:

@@ -117,7 +117,7 @@ class Section:
             raise self.type_error(key, node, f"one of {expected}", guess)
         return choices[node.text]
 
-    def integer(self, key: str, default: int = 0, *, least: int = 0) -> int:
+    def integer(self, key: str, default: int = 0, *, minimum: int = 0) -> int:
         node = self.get(key)
         if node is None:
             return default
@@ -125,8 +125,8 @@ class Section:
         digits = text.removeprefix("-")
         if not (digits.isascii() and digits.isdigit() and len(digits) <= _DIGITS_MAX):
             raise self.type_error(key, node, "a whole number")
-        if int(text) < least:
-            raise self.type_error(key, node, f"at least {least}")
+        if int(text) < minimum:
+            raise self.type_error(key, node, f"at least {minimum}")
         return int(text)
 
     def flag(self, key: str, *, default: bool = False) -> bool:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from pyswarm.cli.compose.document import Node, Scalar, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import PORT, ROUTE
-from pyswarm.cli.compose.merge import latest
+from pyswarm.cli.compose.merge import drop_replaced
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, declared_name
 from pyswarm.common.validation.routes import route_problems
@@ -32,7 +32,7 @@ def routes_of(service: Section, secrets: DeclaredPayloads, warnings: Warnings) -
     path = service.name("ports")
     entries = [(node, read_route(node, path, warnings)) for node in service.items("ports") if is_route(node)]
     routes = []
-    for node, route in latest([(entry[0], entry) for entry in entries], lambda entry: route_key(entry[1])):
+    for node, route in drop_replaced([(entry[0], entry) for entry in entries], lambda entry: route_key(entry[1])):
         if problem := next(route_problems(route), None):
             raise failure(node.location, f"{path}: {problem.message}", problem.remedy)
         name = route.certificate and declared_name(f"{path}.certificate", "secrets", node, route.certificate, secrets)

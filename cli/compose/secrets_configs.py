@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import PAYLOAD, PAYLOAD_USE
-from pyswarm.cli.compose.merge import latest_of
+from pyswarm.cli.compose.merge import drop_replaced_by_keys
 from pyswarm.cli.compose.reader import Section, did_you_mean
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -120,7 +120,7 @@ def _uses(
 ) -> tuple[tuple[str, FileTarget], ...]:
     entries = [(node, _use(service, kind, node, declared, warnings)) for node in service.items(kind)]
     # A later file's entry replaces an earlier one with the same source or the same target.
-    return latest_of(entries, lambda use: (("source", use[0]), ("target", use[1].name)))
+    return drop_replaced_by_keys(entries, lambda use: (("source", use[0]), ("target", use[1].name)))
 
 
 def _use(

@@ -71,7 +71,7 @@ _REJECTED_BY_DOCKER = frozenset(
 """Keys that have no effect here and that Docker rejects. With a `version`, Docker rejects all newer keys."""
 
 
-def text_of(tree: Node, *, has_variables: bool) -> str:
+def serialize_tree(tree: Node, *, has_variables: bool) -> str:
     """Return the tree as YAML without aliases. Unless `has_variables`, dollar signs are literal and so are doubled."""
     dollar = "$" if has_variables else "$$"
     text: str = yaml.serialize(_node(tree, dollar, ""), Dumper=yaml.SafeDumper, width=120, allow_unicode=True)

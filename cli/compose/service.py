@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.compose.containers.companions import companions_of
 from pyswarm.cli.compose.containers.container import ContainerContext, container_of, labels_of
-from pyswarm.cli.compose.containers.host_settings import hosts_of, one_or_many, sysctls_of
-from pyswarm.cli.compose.containers.label_placeholders import with_labels_filled_in
+from pyswarm.cli.compose.containers.host_settings import hosts_of, string_or_list, sysctls_of
+from pyswarm.cli.compose.containers.label_placeholders import expand_label_placeholders
 from pyswarm.cli.compose.dependencies import dependencies_of
 from pyswarm.cli.compose.deploy import Deployment, deployment_of
 from pyswarm.cli.compose.document import failure
@@ -59,7 +59,7 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
     spec = ServiceSpec(
         name=stack_service_name(context.stack, name),
         labels=labels,
-        task_template=with_gpus_reserved(with_labels_filled_in(task, labels, service, warnings)),
+        task_template=with_gpus_reserved(expand_label_placeholders(task, labels, service, warnings)),
         mode=deployment.mode,
         update_config=deployment.update_config,
         rollback_config=deployment.rollback_config,
@@ -87,9 +87,9 @@ def _main_container(service: Section, context: StackContext, warnings: Warnings)
         hostname=service.text("hostname"),
         stop_grace_period_seconds=service.duration("stop_grace_period", ContainerSpec().stop_grace_period_seconds),
         drain_delay_seconds=service.duration("drain_delay"),
-        dns_servers=one_or_many(service, "dns"),
-        dns_search=one_or_many(service, "dns_search"),
-        dns_options=one_or_many(service, "dns_opt"),
+        dns_servers=string_or_list(service, "dns"),
+        dns_search=string_or_list(service, "dns_search"),
+        dns_options=string_or_list(service, "dns_opt"),
         extra_hosts=hosts_of(service),
         sysctls=sysctls_of(service),
         isolation=parse_isolation(service.text("isolation")),

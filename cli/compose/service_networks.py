@@ -215,11 +215,11 @@ def _port_map(use: Section) -> list[PortMapping]:
     mappings = []
     for key, location in section.table.keys.items():
         number, slash, protocol = key.partition("/")
-        port = whole_number(number, most=PORT_MAX)
+        port = whole_number(number, maximum=PORT_MAX)
         if not port or (slash and protocol.lower() not in ("tcp", "udp")):
             remedy = f"Write PORT, PORT/tcp or PORT/udp, with a port from 1 to {PORT_MAX}."
             raise failure(location, f'{section.path}: "{key}" is not a port', remedy)
-        target = section.integer(key, least=1)
+        target = section.integer(key, minimum=1)
         if not 1 <= target <= PORT_MAX:
             raise section.type_error(key, section.table.entries[key], f"a port from 1 to {PORT_MAX}")
         mappings.append(PortMapping(port, target, protocol.lower()))

@@ -84,7 +84,7 @@ class Query(Struct, Generic[T], frozen=True):
 class TaskPage(Struct, frozen=True):
     """Part of a list of `total` tasks. `restarts` are by task id."""
 
-    listed: TaskList
+    task_list: TaskList
     total: int
     restarts: Mapping[str, Restarts] = {}
 

@@ -86,7 +86,7 @@ class Machine(Struct, frozen=True, kw_only=True):
     programs: frozenset[str]
     tcp_ports: frozenset[int]
     udp_ports: frozenset[int]
-    dropping: tuple[Chain, ...] | None
+    default_drop_chains: tuple[Chain, ...] | None
     settings_error: Problem | None = None
     starts_at_boot: bool | None = None
 

@@ -164,7 +164,7 @@ def _other_software(machine: Machine) -> Iterator[Finding]:
 def _firewalls(facts: Facts) -> Iterator[Finding]:
     machine, port = facts.machine, facts.node.port
     filters = {"firewalld"} & machine.programs
-    for chain in machine.dropping or ():
+    for chain in machine.default_drop_chains or ():
         # pyswarm adds its own rules to iptables' forward chain, where Docker and ufw set the drop policy.
         is_iptables = chain.table == "filter" and chain.family in ("ip", "ip6")
         if chain.hook != "forward":
@@ -188,7 +188,7 @@ def _firewalls(facts: Facts) -> Iterator[Finding]:
             f"Between nodes allow tcp {facts.layers_port}, udp {facts.data_path_port} and {facts.data_path_port + 1}, "
             f"and to managers tcp {port}, {port + 1} and {facts.raft_port}. Run this on another node to test them.",
         )
-    if machine.dropping is None:
+    if machine.default_drop_chains is None:
         yield Finding(
             "firewall", "note", "the nftables rules were not checked", "This requires root and the nft program."
         )

@@ -50,7 +50,7 @@ def probe_machine(paths: NodePaths) -> Machine:
         programs=_programs(),
         tcp_ports=_ports("tcp", _LISTENING),
         udp_ports=_ports("udp", _UNCONNECTED),
-        dropping=_default_drop_chains(kernel),
+        default_drop_chains=_default_drop_chains(kernel),
         settings_error=_settings_error(paths),
         starts_at_boot=_starts_at_boot(paths),
     )

@@ -15,8 +15,8 @@ from pyswarm.cli.flags.types import BYTES, COUNT, Parsed, repeatable_option
 from pyswarm.common.rules.windows import parse_isolation
 from pyswarm.common.specs.device_text import merged_limits, parse_devices, parse_gpus
 from pyswarm.common.specs.gpu_reservations import requested_gpu_count, with_gpus_reserved
-from pyswarm.common.specs.privileges import with_records
-from pyswarm.common.specs.security_options import names_a_file, parse_security_options
+from pyswarm.common.specs.privileges import with_confinement_and_tuning
+from pyswarm.common.specs.security_options import is_profile_path, parse_security_options
 from pyswarm.common.values.units import parse_bytes, whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import CDI, Confinement, DeviceLimits, DeviceRequest, Tuning
@@ -93,7 +93,7 @@ def with_profiles_read(options: Sequence[str], read_text: Callable[[str], str]) 
     """Return security options with each seccomp profile's content in place of its file name. Read errors propagate."""
     profiles = ((option, parse_security_options([option]).seccomp or "") for option in options)
     return tuple(
-        f"seccomp={read_text(file).strip() or '{}'}" if names_a_file(file) else option for option, file in profiles
+        f"seccomp={read_text(file).strip() or '{}'}" if is_profile_path(file) else option for option, file in profiles
     )
 
 
@@ -109,7 +109,7 @@ def with_privileges(task: TaskSpec, flags: Flags) -> TaskSpec:
     confinement = replace(confinement, **_changed_fields(flags, _CONFINEMENT, "privileged"))
     tuning = replace(container.tuning or Tuning(), **_changed_fields(flags, _TUNING, "oom_kill_disable"))
     container = replace(
-        with_records(container, confinement, _with_rates(tuning, flags)),
+        with_confinement_and_tuning(container, confinement, _with_rates(tuning, flags)),
         new_privileges=container.new_privileges if options.new_privileges is None else options.new_privileges,
         domainname=container.domainname if flags.get("domainname") is None else flags["domainname"],
         isolation=container.isolation if flags.get("isolation") is None else parse_isolation(flags["isolation"]),
@@ -179,7 +179,7 @@ def _rates(flags: Flags) -> Iterator[tuple[str, str, int]]:
     for name, (field, _) in _RATES.items():
         for text in flags.get(name.replace("-", "_"), ()):
             path, _, number = text.rpartition(":")
-            value = parse_bytes(number) if path and name.endswith("bps") else whole_number(number, most=2**63 - 1)
+            value = parse_bytes(number) if path and name.endswith("bps") else whole_number(number, maximum=2**63 - 1)
             if not path or value is None:
                 raise InvalidArgument(f"invalid --{name} {text}", remedy="Use /dev/DISK:NUMBER.")
             yield path, field, value

@@ -170,11 +170,11 @@ class Reader:
             self.type_error(key, "true or false")
         return text in TRUE or (default and text not in FALSE)
 
-    def integer(self, key: str, default: int = 0, *, least: int = 0, most: int = INT32_MAX) -> int:
-        number = self.optional_integer(key, least=least, most=most)
+    def integer(self, key: str, default: int = 0, *, minimum: int = 0, maximum: int = INT32_MAX) -> int:
+        number = self.optional_integer(key, minimum=minimum, maximum=maximum)
         return default if number is None else number
 
-    def optional_integer(self, key: str, *, least: int = 0, most: int = INT32_MAX) -> int | None:
+    def optional_integer(self, key: str, *, minimum: int = 0, maximum: int = INT32_MAX) -> int | None:
         """Return a whole number, or None. As in YAML 1.1, which Kubernetes reads, `0644` is octal."""
         node = self.get(key)
         if node is None:
@@ -182,17 +182,17 @@ class Reader:
         number = parse_integer(node.text) if isinstance(node, Scalar) else None
         if number is None:
             self.type_error(key, "a whole number")
-        elif not least <= number <= most:
-            self.type_error(key, f"a number from {least} to {most}")
+        elif not minimum <= number <= maximum:
+            self.type_error(key, f"a number from {minimum} to {maximum}")
             return None
         return number
 
-    def integer_or_text(self, key: str, *, least: int = 0, most: int = INT32_MAX) -> int | str | None:
+    def integer_or_text(self, key: str, *, minimum: int = 0, maximum: int = INT32_MAX) -> int | str | None:
         """Return an IntOrString: a port's number or name, or a count or percentage."""
         node = self.get(key)
         if isinstance(node, Scalar) and parse_integer(node.text) is None:
             return node.text
-        return self.optional_integer(key, least=least, most=most)
+        return self.optional_integer(key, minimum=minimum, maximum=maximum)
 
     def quantity(self, key: str) -> Fraction | None:
         """Return a quantity in its base unit: CPUs or bytes."""

@@ -34,7 +34,7 @@ def parse_listen_address(text: str) -> ListenAddress:
         address = ip_address(_LOOPBACK if host in ("", "localhost") else host[1:-1] if is_bracketed else host)
     except ValueError:
         address = None
-    number = whole_number(port, most=65535)
+    number = whole_number(port, maximum=65535)
     if address is None or number is None or is_bracketed != (address.version == 6):
         raise InvalidArgument(
             f"invalid address to listen on: {text!r}",

@@ -37,13 +37,13 @@ BLOCKED_SECONDS_MAX = 3.0
 class Goal(Struct, frozen=True):
     """The service to wait for.
 
-    `baseline` and `dead_before` hold its update status and its ended tasks from before the request.
+    `baseline` and `previously_ended_ids` hold its update status and its ended tasks from before the request.
     """
 
     service_id: str
     name: str
     baseline: UpdateStatus = UpdateStatus()
-    dead_before: frozenset[str] = frozenset()
+    previously_ended_ids: frozenset[str] = frozenset()
     is_rollback: bool = False
     tolerates_crashes: bool = False
     """Whether tasks may fail until the progress deadline. Kubernetes apps often crash until their dependencies start.
@@ -265,7 +265,7 @@ def _slots(service: Service, observation: Observation, goal: Goal, *, is_updated
         tasks = sorted(by_slot[name], key=lambda t: (t.spec_version, t.created_at, t.id))
         desired = [task for task in tasks if task.is_wanted]
         newest = desired[-1] if desired else tasks[-1]
-        recent = [newest, *(t for t in reversed(tasks) if t.id not in goal.dead_before)]
+        recent = [newest, *(t for t in reversed(tasks) if t.id not in goal.previously_ended_ids)]
         # A task is expected to lack capacity until its predecessor has stopped.
         is_queued = newest.state is TaskState.PENDING and any(is_stopping(task, observation) for task in tasks)
         is_queued = is_queued or waits_for_volume_operation(newest)
@@ -339,13 +339,15 @@ def _update_remedy(service: Service, observation: Observation, goal: Goal) -> st
 def _lost_port(service: Service, observation: Observation, goal: Goal) -> PortProblem | None:
     """Return the port problem of a task that the failed update created, ignoring tasks that crashed with an error."""
     version = service.spec_version - (service.update_status.state is UpdateState.ROLLBACK_COMPLETED)
-    tasks = (task for task in observation.tasks if task.spec_version == version and task.id not in goal.dead_before)
+    tasks = (
+        task for task in observation.tasks if task.spec_version == version and task.id not in goal.previously_ended_ids
+    )
     return next(filter(None, (lost_port_problem(service, task) for task in tasks if not task_error(task))), None)
 
 
 def _last_failure(service: Service, observation: Observation, goal: Goal) -> str:
     """Return the error of the newest task that failed since the request. A rollback may finish before we see it."""
-    failed = [task for task in observation.tasks if task.id not in goal.dead_before and task_error(task)]
+    failed = [task for task in observation.tasks if task.id not in goal.previously_ended_ids and task_error(task)]
     if failed:
         return task_error(max(failed, key=lambda t: (t.status.timestamp, t.id)))
     return problem.cause if (problem := _lost_port(service, observation, goal)) else ""
@@ -364,7 +366,11 @@ def _task_failure(service: Service, observation: Observation, goal: Goal, slots:
     for task in observation.tasks:
         if task.status.node_condition:
             continue  # its node was at fault, and the restart policy does not apply
-        if task.state in failed and task.spec_version == service.spec_version and task.id not in goal.dead_before:
+        if (
+            task.state in failed
+            and task.spec_version == service.spec_version
+            and task.id not in goal.previously_ended_ids
+        ):
             failures[slot_name(task, observation)].append(task)
     done = {slot.name for slot in slots if slot.is_done}
     for name in sorted(failures, key=natural):

@@ -52,14 +52,14 @@ class SlotClock(Struct, frozen=True):
 
 
 class Clocks(Struct, frozen=True):
-    """A service's progress. `slots` is keyed by name and spec version. `most_done` is the peak count of done slots.
+    """A service's progress. `slots` is keyed by name and spec version. `max_done` is the peak count of done slots.
 
     `surplus` counts the slots that are still to be removed, which an ordered service does one at a time.
     """
 
     progressed_at: float
     slots: Mapping[tuple[str, int], SlotClock] = {}
-    most_done: int = 0
+    max_done: int = 0
     was_job_busy: bool = False
     surplus: int = 0
 
@@ -131,9 +131,9 @@ def _advance(
         updated[key] = clock
     progressed_at = max([clocks.progressed_at, *(clock.progressed_at for clock in updated.values())])
     surplus = _surplus(service, progress)
-    if progress.done > clocks.most_done or surplus < clocks.surplus:
+    if progress.done > clocks.max_done or surplus < clocks.surplus:
         progressed_at = now
-    max_done = max(clocks.most_done, progress.done)
+    max_done = max(clocks.max_done, progress.done)
     return Clocks(progressed_at, {**clocks.slots, **updated}, max_done, is_job_busy, surplus)
 
 

@@ -38,4 +38,4 @@ def _task_matches(task: Task, tasks: TaskList, filters: Filters) -> bool:
     node = tasks.nodes.get(task.node_id)
     node_names = (node.description.hostname, node.spec.name) if node is not None else ()
     is_on_node = filters.exact("node", *node_names) or filters.begins("node", task.node_id)
-    return is_on_node and task_matches(task, service, revision, filters, is_alike=False, node=node)
+    return is_on_node and task_matches(task, service, revision, filters, has_equivalent_spec=False, node=node)

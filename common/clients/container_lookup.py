@@ -69,17 +69,17 @@ async def lookup_container(
     return by_id[match.task.id]
 
 
-async def resolve_bounds(filters: Filters, find_id: FindId) -> Filters:
+async def resolve_before_and_since(filters: Filters, find_id: FindId) -> Filters:
     """Replace the names in a list's `before` and `since` filters by ids. Raises NotFound."""
     bounds = {key: [await find_id(name) for name in filters.values(key)] for key in ("before", "since")}
-    return Filters({**filters.given, **{key: tuple(ids) for key, ids in bounds.items() if ids}})
+    return Filters({**filters.by_key, **{key: tuple(ids) for key, ids in bounds.items() if ids}})
 
 
 async def add_current_ids(filters: Filters, key: str, find_id: FindId) -> Filters:
     """Resolve the task names in an event filter and add their ids, because events do not carry every form of a name."""
     for reference in filter(service_in, filters.values(key)):
         with suppress(NotFound, InvalidArgument):  # a past or future container can still match events by name
-            filters = filters.adding(key, await find_id(reference))
+            filters = filters.with_value(key, await find_id(reference))
     return filters
 
 

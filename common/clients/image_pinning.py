@@ -21,8 +21,8 @@ from pyswarm.common.printable import escape_message
 from pyswarm.common.rules.platforms import (
     Platforms,
     common_platforms,
-    kept_platforms,
     parse_platforms,
+    reusable_platforms,
     with_platforms,
     without_stale_platforms,
 )
@@ -105,8 +105,8 @@ class ImagePinner:
                 services.setdefault(tag, []).append(name.partition("/")[0])
         resolved = await self._resolve_all(dict(sorted(services.items())), dry_run=dry_run) if services else {}
         pinned_specs = _with_results(specs, tags, current, resolved)
-        by_name, adds_missing = {spec.name: spec for spec in deployed}, adds_platforms and when == ALWAYS
-        return await self._with_platforms(pinned_specs, by_name, resolved, when=when, adds_missing=adds_missing)
+        by_name, resolve_missing = {spec.name: spec for spec in deployed}, adds_platforms and when == ALWAYS
+        return await self._with_platforms(pinned_specs, by_name, resolved, when=when, resolve_missing=resolve_missing)
 
     async def _with_platforms(
         self,
@@ -115,10 +115,11 @@ class ImagePinner:
         resolved: Mapping[str, ResolvedImage],
         *,
         when: str,
-        adds_missing: bool,
+        resolve_missing: bool,
     ) -> PinnedSpecs:
         retained = {
-            spec.name: kept_platforms(spec, deployed.get(spec.name), adds_missing=adds_missing) for spec in result.specs
+            spec.name: reusable_platforms(spec, deployed.get(spec.name), resolve_missing=resolve_missing)
+            for spec in result.specs
         }
         by_image = {
             item.image: _linux_platforms(item.architecture)

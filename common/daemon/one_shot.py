@@ -21,14 +21,14 @@ from pyswarm.proto.paths import NodePaths
 Work = Callable[[NodePaths, dict[str, Any]], dict[str, Any]]
 
 
-def run(work: Work, *, description: str, makes_a_node: bool = False) -> NoReturn:
-    """Print the result or error of `work`, and exit. With `makes_a_node`, an invalid `config.toml` is an error."""
+def run(work: Work, *, description: str, creates_node: bool = False) -> NoReturn:
+    """Print the result or error of `work`, and exit. With `creates_node`, an invalid `config.toml` is an error."""
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--root", default=None, help="root directory for state and sockets (PYSWARM_ROOT, /)")
     paths = NodePaths.from_environment(parser.parse_args().root)
     try:
         options = _options(sys.stdin.read())
-        if makes_a_node:
+        if creates_node:
             check_settings(paths)
         response = {"ok": True, **work(paths, options)}
     except SwarmError as error:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.container_body.create import ATTACHED, DEFAULT_GRACE_SECONDS
+from pyswarm.common.docker_api.container_body.create import ATTACH_FIELDS, DEFAULT_GRACE_SECONDS
 from pyswarm.common.docker_api.container_body.mounts import clean_path
 from pyswarm.common.docker_api.container_networks_mounts import (
     all_exposed_ports,
@@ -187,7 +187,7 @@ def _config(record: ContainerView, spec: StandaloneSpec, sent: JsonObject | None
         "Hostname": record.container.config.hostname or template.hostname,
         "Domainname": template.domainname,
         "User": template.user or image.get("User") or "",
-        **{member: sent is not None and sent.flag(member) for member in ATTACHED},
+        **{member: sent is not None and sent.flag(member) for member in ATTACH_FIELDS},
         "Tty": template.tty,
         "OpenStdin": template.open_stdin,
         "StdinOnce": spec.stdin_once,

@@ -47,7 +47,7 @@ def filter_containers(
 
     Raises InvalidArgument, and NotFound for a container that `before` or `since` names.
     """
-    tests = [_TESTS[key](filters, containers, images) for key in filters.given if key in _TESTS]
+    tests = [_TESTS[key](filters, containers, images) for key in filters.by_key if key in _TESTS]
     include_all = include_all or "status" in filters
     return [item for item in containers if (include_all or item.state in UP) and all(test(item) for test in tests)]
 
@@ -103,7 +103,7 @@ def _ports(ports: Mapping[str, Sequence[tuple[str, int]]]) -> list[Json]:
     entries = []
     for key, published in ports.items():
         number, _, protocol = key.partition("/")
-        if private := whole_number(number, most=65535):  # an image's ExposedPorts may be malformed
+        if private := whole_number(number, maximum=65535):  # an image's ExposedPorts may be malformed
             port = {"PrivatePort": private, "Type": protocol}
             entries += [{"IP": address, "PublicPort": public, **port} for address, public in published] or [port]
     return entries
@@ -133,7 +133,7 @@ def _health(filters: Filters, *_: object) -> _Test:
 
 
 def _exited(filters: Filters, *_: object) -> _Test:
-    codes = {whole_number(value, most=2**31) for value in filters.values("exited")}
+    codes = {whole_number(value, maximum=2**31) for value in filters.values("exited")}
     if None in codes:
         raise InvalidArgument(f"Invalid filter 'exited={','.join(filters.values('exited'))}'", remedy="Give a number.")
     return lambda record: record.state == "exited" and record.container.exit_code in codes
@@ -207,7 +207,7 @@ def _expose(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Te
     def test(record: ContainerView) -> bool:
         keys = all_exposed_ports(record, images.get(record.container.image_id, _NO_IMAGE).details.exposed_ports)
         ports = (key.partition("/") for key in keys)
-        return record.state in UP and any(matches(whole_number(n, most=65535) or 0, kind) for n, _, kind in ports)
+        return record.state in UP and any(matches(whole_number(n, maximum=65535) or 0, kind) for n, _, kind in ports)
 
     return test
 
@@ -222,7 +222,7 @@ def _port_test(key: str, values: Collection[str]) -> Callable[[int, str], bool]:
     for value in values:
         numbers, _, protocol = value.partition("/")
         low, dash, high = numbers.partition("-")
-        first, last = whole_number(low, most=65535), whole_number(high if dash else low, most=65535)
+        first, last = whole_number(low, maximum=65535), whole_number(high if dash else low, maximum=65535)
         if first is None or last is None:
             raise InvalidArgument(f"Invalid filter '{key}={value}'", remedy="Write PORT[-LAST][/PROTOCOL].")
         ranges.append((range(first, last + 1), protocol or "tcp"))

@@ -17,33 +17,33 @@ _FORMAT_REMEDY = 'Write filters as {"label": ["a=b"]} or {"label": {"a=b": true}
 
 @dataclass(frozen=True)
 class Filters:
-    given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    by_key: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def __contains__(self, key: str) -> bool:
-        return key in self.given
+        return key in self.by_key
 
     def values(self, key: str) -> tuple[str, ...]:
-        return self.given.get(key, ())
+        return self.by_key.get(key, ())
 
-    def adding(self, key: str, value: str) -> "Filters":
-        return Filters({**self.given, key: (*self.values(key), value)})
+    def with_value(self, key: str, value: str) -> "Filters":
+        return Filters({**self.by_key, key: (*self.values(key), value)})
 
     def exact(self, key: str, *candidates: str) -> bool:
         """Return whether one of the candidates equals one of the filter's values."""
-        return key not in self.given or any(candidate in self.given[key] for candidate in candidates)
+        return key not in self.by_key or any(candidate in self.by_key[key] for candidate in candidates)
 
     def begins(self, key: str, *candidates: str) -> bool:
         """Whether one of the candidates begins with one of the values."""
-        return key not in self.given or any(candidate.startswith(self.given[key]) for candidate in candidates)
+        return key not in self.by_key or any(candidate.startswith(self.by_key[key]) for candidate in candidates)
 
     def part(self, key: str, *candidates: str) -> bool:
         """Whether one of the values is a substring of one of the candidates."""
-        return key not in self.given or any(value in text for value in self.given[key] for text in candidates)
+        return key not in self.by_key or any(value in text for value in self.by_key[key] for text in candidates)
 
     def pattern(self, key: str, *candidates: str) -> bool:
         """Like `part`, with values as regular expressions. An invalid one matches only itself, as in Docker."""
         return self.exact(key, *candidates) or any(
-            _regex_matches(regex, text) for regex in self.given[key] for text in candidates
+            _regex_matches(regex, text) for regex in self.by_key[key] for text in candidates
         )
 
     def labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
@@ -57,7 +57,7 @@ class Filters:
         """Return the value of a boolean filter such as `dangling`, or None if it is not given."""
         booleans = {_BOOLEANS.get(value.lower()) for value in self.values(key)}
         if None in booleans or len(booleans) > 1:
-            raise InvalidArgument(f"Invalid filter '{key}={','.join(self.given[key])}'", remedy="Write true or false.")
+            raise InvalidArgument(f"Invalid filter '{key}={','.join(self.by_key[key])}'", remedy="Write true or false.")
         return booleans.pop() if booleans else None
 
     def until(self, now: float, *, key: str = "until") -> float:

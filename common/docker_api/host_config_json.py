@@ -6,7 +6,7 @@ in or they may have been updated since.
 
 from typing import Any, Final
 
-from pyswarm.common.docker_api.container_body.limits import RATES, TUNED, memory_and_swap
+from pyswarm.common.docker_api.container_body.limits import RATES, TUNING_FIELDS, memory_and_swap
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.mount_text import propagation_of
 from pyswarm.common.specs.security_options import security_texts
@@ -138,7 +138,7 @@ def _limits(spec: StandaloneSpec) -> Json:
         "MemorySwap": memory_and_swap(limits),
         "NanoCpus": limits.nano_cpus,
         "PidsLimit": limits.pids if 0 < limits.pids < PIDS_MAX else None,
-        **{member: getattr(tuning, field) for member, field in TUNED.items()},
+        **{member: getattr(tuning, field) for member, field in TUNING_FIELDS.items()},
         "CpusetCpus": tuning.cpuset_cpus,
         "CpusetMems": tuning.cpuset_mems,
         "CgroupParent": tuning.cgroup_parent,

@@ -32,7 +32,7 @@ class Machine:
     architecture: str
     os_release: Mapping[str, str]
     root: str
-    forwards: bool
+    has_ip_forwarding: bool
 
 
 def info_json(
@@ -59,7 +59,7 @@ def info_json(
         "SwapLimit": kernel_support.SWAP not in runtime.lacks,
         "CPUSet": kernel_support.CPUSET not in runtime.lacks,
         "OomKillDisable": kernel_support.OOM_KILL_DISABLE not in runtime.lacks,
-        "IPv4Forwarding": machine.forwards,
+        "IPv4Forwarding": machine.has_ip_forwarding,
         # pyswarm does not need these settings, but older clients warn when they are false.
         "BridgeNfIptables": True,
         "BridgeNfIp6tables": True,

@@ -116,7 +116,7 @@ def _boolean(options: Mapping[str, str], name: str, default: bool) -> bool:
 
 
 def _owner(options: Mapping[str, str], name: str) -> int:
-    number = whole_number(options.get(name, "0"), most=2**31 - 1)
+    number = whole_number(options.get(name, "0"), maximum=2**31 - 1)
     if number is None:
         raise InvalidArgument(f"invalid value {options[name]} for {name}", remedy="Give a number.")
     return number

@@ -170,7 +170,7 @@ def _health_flags(instruction: Instruction) -> dict[str, int]:
     options = {}
     for name, (value,) in flags_of(instruction).items():
         if name == "retries":
-            number = whole_number(value, most=2**31 - 1)
+            number = whole_number(value, maximum=2**31 - 1)
         else:
             try:
                 number = round(parse_duration(value) * 1e9)

@@ -91,8 +91,8 @@ class Patterns:
         self._steps_left = _INITIAL_STEPS
         self.top = self._make_state(-1, ((number, 0) for number, names in enumerate(self._names) if names))
 
-    def below(self, state: State, name: str, *, keeps_all: bool = False) -> State:
-        """Return the state of a directory's entry. `keeps_all` also keeps patterns that a later one overrides.
+    def below(self, state: State, name: str, *, keep_overridden: bool = False) -> State:
+        """Return the state of a directory's entry. `keep_overridden` also keeps patterns that a later one overrides.
 
         Raises InvalidArgument when the patterns take too long to match.
         """
@@ -111,9 +111,9 @@ class Patterns:
                 advanced += [(number, consumed), (number, consumed + 1)]
             elif fnmatchcase(name, component) if component in self._wildcards else name == component:
                 advanced.append((number, consumed + 1))
-        return self._make_state(state.last, advanced, keeps_all)
+        return self._make_state(state.last, advanced, keep_overridden)
 
-    def _make_state(self, last: int, positions: Iterable[tuple[int, int]], keeps_all: bool = False) -> State:
+    def _make_state(self, last: int, positions: Iterable[tuple[int, int]], keep_overridden: bool = False) -> State:
         pending = set()
         for number, consumed in positions:
             names = self._names[number]
@@ -123,12 +123,12 @@ class Patterns:
             pending.add((number, consumed))
             if names[consumed] == _ANY_DEPTH and consumed + 1 < len(names):
                 pending.add((number, consumed + 1))
-        return State(last, frozenset(position for position in pending if keeps_all or position[0] > last))
+        return State(last, frozenset(position for position in pending if keep_overridden or position[0] > last))
 
     def is_matched(self, state: State) -> bool:
         return state.last >= 0 and not self._is_negated[state.last]
 
-    def is_on_the_way(self, state: State) -> bool:
+    def matches_prefix(self, state: State) -> bool:
         """Whether this path matches a prefix of a pattern, with no `**` in that prefix."""
         return any(_ANY_DEPTH not in self._names[number][: consumed + 1] for number, consumed in state.pending)
 
@@ -166,7 +166,7 @@ def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str]
             continue
         path = f"{directory}/{name}" if directory else name
         state, include_state = exclude.below(parent_state, name), include.below(include_parent, name)
-        is_included = include.is_matched(include_state) or (not is_directory and include.is_on_the_way(include_state))
+        is_included = include.is_matched(include_state) or (not is_directory and include.matches_prefix(include_state))
         is_selected = is_included and not exclude.is_matched(state)
         if is_selected:
             yield from (frame[0] for frame in stack[yielded:])
@@ -178,15 +178,15 @@ def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str]
             yielded += is_selected
 
 
-def is_reached(paths: Iterable[str], only: Sequence[str]) -> bool:
+def matches_at_or_below(paths: Iterable[str], only: Sequence[str]) -> bool:
     """Whether a pattern names one of the paths or something below it. Matching only a parent does not count."""
     patterns = Patterns([f"/{glob}" for glob in only if clean_path(glob) != "/"])
     for path in paths:
         *directories, name = path.split("/")
         state = patterns.top
         for directory in directories:
-            state = State(-1, patterns.below(state, directory, keeps_all=True).pending)
-        state = patterns.below(state, name, keeps_all=True)
+            state = State(-1, patterns.below(state, directory, keep_overridden=True).pending)
+        state = patterns.below(state, name, keep_overridden=True)
         if patterns.is_matched(state) or state.pending:
             return True
     return False

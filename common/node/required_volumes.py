@@ -1,7 +1,7 @@
 """Distinguish a vanished `local` volume from a new one, so that it is never silently recreated empty.
 
 The agent writes which volumes the managers require on this node. The runtime records which volumes were removed on
-request. Both then call `lost_to`, which needs no manager.
+request. Both then call `affected_service`, which needs no manager.
 """
 
 import os
@@ -27,7 +27,7 @@ class RequiredVolumes:
         self._volumes = paths.volumes
         self._removals = paths.runtime / "removed-volumes"
 
-    def lost_to(self, name: str) -> str:
+    def affected_service(self, name: str) -> str:
         """Return the service that requires this volume if the volume has vanished, or else "".
 
         A volume that a user removed before recreating its service does not count: that is the usual way to start

@@ -30,7 +30,7 @@ def load_startup_settings(paths: NodePaths, *, component: str) -> NodeSettings:
     saved = _read_saved(paths.settings_in_force)
     config = _choose(paths, parsed, saved)
     configure(component=component, level=config.settings.log_level)
-    for error in parsed.mistakes:
+    for error in parsed.errors:
         log.error("invalid config.toml", file=paths.config_file, mistake=error, remedy=REMEDY)
     if saved is None or config.raw_values != saved.raw_values:
         _save(paths.settings_in_force, config)
@@ -44,12 +44,12 @@ def peek_startup_settings(paths: NodePaths) -> NodeSettings:
 
 def _choose(paths: NodePaths, parsed: ParsedConfig, saved: ParsedConfig | None) -> ParsedConfig:
     # The saved data root may no longer be usable: the node may have stored data elsewhere since it was saved.
-    return _with_usable_data_root(paths, saved or parsed) if parsed.mistakes else parsed
+    return _with_usable_data_root(paths, saved or parsed) if parsed.errors else parsed
 
 
 def check_settings(paths: NodePaths) -> None:
     """Raise InvalidArgument if the file has errors, and list all of them."""
-    if errors := _read_config(paths).mistakes:
+    if errors := _read_config(paths).errors:
         raise InvalidArgument(f"{paths.config_file}: " + "\n".join(errors), remedy="Correct the file and try again.")
 
 
@@ -61,12 +61,12 @@ class EffectiveSettings:
     warnings: tuple[str, ...] = ()
 
 
-def settings_in_force(paths: NodePaths) -> EffectiveSettings:
+def effective_settings(paths: NodePaths) -> EffectiveSettings:
     """Return the settings that this node's daemons were last started with."""
     parsed, saved = _read_config(paths), _read_saved(paths.settings_in_force)
     effective = parsed if saved is None else saved
-    warnings = [f"{paths.config_file}: {error}" for error in parsed.mistakes]
-    if parsed.mistakes:
+    warnings = [f"{paths.config_file}: {error}" for error in parsed.errors]
+    if parsed.errors:
         warnings.append(f"Until the file is valid, this node keeps the settings shown here. {REMEDY}")
     elif parsed.settings != effective.settings:
         warnings.append(f"{paths.config_file} has changed: restart pyswarmd to apply it.")
@@ -77,7 +77,7 @@ def _read_config(paths: NodePaths) -> ParsedConfig:
     """Return the file's settings. A data root that this node cannot switch to is reported as an error in the file."""
     config = _parse_file(paths.config_file)
     # If an invalid file has no data root, that may be a consequence of its errors.
-    if config.mistakes and "data-root" not in config.raw_values:
+    if config.errors and "data-root" not in config.raw_values:
         return config
     return _with_usable_data_root(paths, config)
 
@@ -89,7 +89,7 @@ def _with_usable_data_root(paths: NodePaths, config: ParsedConfig) -> ParsedConf
     rest = validate_config_values(
         {name: value for name, value in config.raw_values.items() if name != "data-root"} | current
     )
-    return ParsedConfig(rest.settings, rest.raw_values, (*config.mistakes, f"data-root: {error}"))
+    return ParsedConfig(rest.settings, rest.raw_values, (*config.errors, f"data-root: {error}"))
 
 
 def _parse_file(file: Path) -> ParsedConfig:

@@ -70,7 +70,7 @@ def relative_path(value: object) -> str:
     return str(path)
 
 
-def yes_or_no(value: object) -> bool:
+def boolean(value: object) -> bool:
     if not isinstance(value, bool):
         raise ValueError("neither true nor false")
     return value

@@ -14,10 +14,10 @@ from pyswarm.common.node_config.docker_checks import ExplainedError, log_option_
 from pyswarm.common.node_config.schema import KEYS, Key, NodeSettings
 from pyswarm.common.values.text_encoding import encoding_of
 
-_SECTIONS = frozenset(key.about.section for key in KEYS.values()) - {""}
+_SECTIONS = frozenset(key.info.section for key in KEYS.values()) - {""}
 _LOG_KEYS = ("log-driver", "log-opts")
 
-Given = Mapping[str, object]
+RawValues = Mapping[str, object]
 """Settings by name, as they are written in the file."""
 
 
@@ -26,8 +26,8 @@ class ParsedConfig:
     """`raw_values` holds the file's valid keys, and `settings` the record built from them."""
 
     settings: NodeSettings
-    raw_values: Given
-    mistakes: tuple[str, ...] = ()
+    raw_values: RawValues
+    errors: tuple[str, ...] = ()
 
 
 def read_text(content: bytes) -> ParsedConfig:
@@ -42,7 +42,7 @@ def read_text(content: bytes) -> ParsedConfig:
     return validate_config_values(dict(_settings_in(document)))
 
 
-def validate_config_values(raw: Given) -> ParsedConfig:
+def validate_config_values(raw: RawValues) -> ParsedConfig:
     """Validate settings by name. Invalid ones are treated as unset."""
     valid, errors = {}, []
     for name, value in raw.items():
@@ -71,10 +71,10 @@ def validate_config_values(raw: Given) -> ParsedConfig:
     return ParsedConfig(settings, valid, tuple(errors))
 
 
-def settings_of(raw_values: Given) -> NodeSettings:
+def settings_of(raw_values: RawValues) -> NodeSettings:
     """Build `NodeSettings` from valid values, with defaults for missing keys."""
     values: dict[str, Any] = {
-        key.field: key.about.read(raw_values.get(name, key.about.default)) for name, key in KEYS.items()
+        key.field: key.info.read(raw_values.get(name, key.info.default)) for name, key in KEYS.items()
     }
     return NodeSettings(**values)
 
@@ -82,9 +82,9 @@ def settings_of(raw_values: Given) -> NodeSettings:
 DEFAULT_SETTINGS = settings_of({})
 
 
-def complete(raw_values: Given) -> dict[str, object]:
+def complete(raw_values: RawValues) -> dict[str, object]:
     """Return every setting by name, with defaults for those not given."""
-    return {name: raw_values.get(name, key.about.default) for name, key in KEYS.items()}
+    return {name: raw_values.get(name, key.info.default) for name, key in KEYS.items()}
 
 
 def _line_of(error: ValueError, text: str) -> str:
@@ -133,11 +133,11 @@ def _settings_in(document: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
 
 def _value_error(key: Key, value: object) -> str | None:
     try:
-        key.about.read(value)
+        key.info.read(value)
     except ExplainedError as error:
         return f"{key.name}: {error}"
     except ValueError:
-        return f"{key.name} cannot be {as_toml(value)}: expected {key.about.allowed}"
+        return f"{key.name} cannot be {as_toml(value)}: expected {key.info.allowed}"
     return None
 
 

@@ -26,7 +26,7 @@ class SettingInfo:
 
 
 def _boolean(default: bool, meaning: str, section: str = "") -> SettingInfo:
-    return SettingInfo(checks.yes_or_no, default, "true or false", meaning, section)
+    return SettingInfo(checks.boolean, default, "true or false", meaning, section)
 
 
 def _tls_file(default: str, meaning: str) -> SettingInfo:
@@ -394,7 +394,7 @@ class Key:
 
     name: str
     field: str
-    about: SettingInfo
+    info: SettingInfo
 
 
 def _keys() -> dict[str, Key]:

@@ -49,16 +49,16 @@ async def run_renewal(
     *,
     clock: Clock,
     entropy: Entropy,
-    at_once: asyncio.Event | None = None,
+    renew_now: asyncio.Event | None = None,
 ) -> NoReturn:
     """Renew the certificate whenever it is due, until cancelled.
 
     Args:
         certificate: returns the current certificate, as PEM.
         renew: replaces it. Raises SwarmError if it must be retried.
-        at_once: set to force a renewal now.
+        renew_now: set to force a renewal now.
     """
-    forced = at_once or asyncio.Event()
+    forced = renew_now or asyncio.Event()
     while True:
         schedule = _Schedule(certificate, entropy.uniform(EARLIEST, LATEST), clock)
         while not forced.is_set() and not schedule.is_due():

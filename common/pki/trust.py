@@ -33,15 +33,15 @@ class TrustStep(Enum):
     DROP_ROOT = auto()
 
 
-def next_step(*, certificate: bytes, bundle: bytes, wanted_bundle: bytes, signing_root: bytes) -> TrustStep:
+def next_step(*, certificate: bytes, bundle: bytes, desired_bundle: bytes, signing_root: bytes) -> TrustStep:
     """Return the next step for a process that holds `certificate` and `bundle`.
 
-    Raises RootRetired if `wanted_bundle` lacks the certificate's root: no manager would accept it for a renewal.
+    Raises RootRetired if `desired_bundle` lacks the certificate's root: no manager would accept it for a renewal.
     """
-    if not is_trusted(certificate, wanted_bundle):
-        raise left_behind_error()
-    if bundle_digest(bundle) != bundle_digest(wanted_bundle):
-        return TrustStep.DROP_ROOT if drops_root(bundle, wanted_bundle) else TrustStep.ADD_ROOT
+    if not is_trusted(certificate, desired_bundle):
+        raise missed_rotation_error()
+    if bundle_digest(bundle) != bundle_digest(desired_bundle):
+        return TrustStep.DROP_ROOT if drops_root(bundle, desired_bundle) else TrustStep.ADD_ROOT
     return TrustStep.NONE if is_trusted(certificate, signing_root) else TrustStep.REISSUE
 
 
@@ -54,7 +54,7 @@ def check_trusted(certificate: bytes, bundle: bytes) -> None:
         )
 
 
-def left_behind_error() -> RootRetired:
+def missed_rotation_error() -> RootRetired:
     return RootRetired(
         "the cluster's root CA was rotated without this node, which must join the cluster again", remedy=REJOIN_REMEDY
     )

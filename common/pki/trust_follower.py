@@ -81,7 +81,7 @@ class TrustFollower:
             step = next_step(
                 certificate=current.certificate,
                 bundle=current.root,
-                wanted_bundle=desired_bundle,
+                desired_bundle=desired_bundle,
                 signing_root=response.signing_root_pem.encode(),
             )
             if step is TrustStep.NONE:

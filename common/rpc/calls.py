@@ -101,8 +101,8 @@ class InFlightCalls:
     """
 
     def __init__(self) -> None:
-        self.waited_for: ConnectPhase | None = None
-        self.lasting: WeakSet[Any] = WeakSet()
+        self.timed_out_phase: ConnectPhase | None = None
+        self.unreleased: WeakSet[Any] = WeakSet()
         """Calls that may still be referenced after they end: a stream by its reader, a failed call by its error."""
         self._calls: set[Any] = set()
         self._idle = asyncio.Event()
@@ -113,7 +113,7 @@ class InFlightCalls:
         try:
             yield
         except BaseException:
-            self.lasting.add(call)
+            self.unreleased.add(call)
             raise
         finally:
             self._calls.discard(call)
@@ -141,7 +141,7 @@ class _ErrorTranslator:
         try:
             yield
         except grpc.aio.AioRpcError as error:
-            self.in_flight.waited_for = _timed_out_phase(error.details() or "") or self.in_flight.waited_for
+            self.in_flight.timed_out_phase = _timed_out_phase(error.details() or "") or self.in_flight.timed_out_phase
             raise translate(error, self.address) from error
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
@@ -170,7 +170,7 @@ class _UnaryCall:
 
 class _StreamedResponse(_ErrorTranslator):
     def _responses(self, call: Any) -> AsyncIterator[Any]:
-        self.in_flight.lasting.add(call)
+        self.in_flight.unreleased.add(call)
         return self._translated(call)
 
     async def _translated(self, call: Any) -> AsyncIterator[Any]:
@@ -258,9 +258,9 @@ class SwarmChannel(grpc.aio.Channel):
 
     async def close(self, grace: float | None = None) -> None:
         await self._channel.close(grace)
-        lasting = self._translator.in_flight.lasting
-        while lasting:
-            release_call(lasting.pop())
+        unreleased = self._translator.in_flight.unreleased
+        while unreleased:
+            release_call(unreleased.pop())
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
         return self._channel.get_state(try_to_connect)

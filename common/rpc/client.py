@@ -13,7 +13,7 @@ from pyswarm.common.heartbeat_timing import CONNECT_SECONDS as FIRST_SECONDS
 from pyswarm.common.heartbeat_timing import connect_seconds, handshake_timeout_seconds
 from pyswarm.common.pki.roles import MANAGER_NAME
 from pyswarm.common.rpc.calls import ConnectPhase, InFlightCalls, SwarmChannel
-from pyswarm.common.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
+from pyswarm.common.rpc.limits import FLOW_CONTROL_OPTIONS, MESSAGE_MAX_BYTES, NO_LIMIT
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.legacy_imports import serve_old_names
 
@@ -25,7 +25,7 @@ CONNECT_SECONDS = 5.0
 _OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.max_receive_message_length", NO_LIMIT),
     ("grpc.max_send_message_length", MESSAGE_MAX_BYTES),
-    *FLOW,
+    *FLOW_CONTROL_OPTIONS,
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1_000),
     # Proxy environment variables are meant for the web, never for the cluster's own ports.
@@ -124,10 +124,10 @@ class ManagerPool:
         return self._channel
 
     def _next_connect_seconds(self) -> float:
-        waited_for = self._in_flight.waited_for
-        if waited_for is not ConnectPhase.TCP_CONNECT:
+        timed_out_phase = self._in_flight.timed_out_phase
+        if timed_out_phase is not ConnectPhase.TCP_CONNECT:
             self._unanswered_since = None
-            is_busy = waited_for is ConnectPhase.HANDSHAKE
+            is_busy = timed_out_phase is ConnectPhase.HANDSHAKE
             return handshake_timeout_seconds(self._connect_seconds, self.period) if is_busy else FIRST_SECONDS
         now = asyncio.get_running_loop().time()
         self._unanswered_since = now if self._unanswered_since is None else self._unanswered_since

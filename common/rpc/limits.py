@@ -10,7 +10,10 @@ NO_LIMIT: Final = -1
 CALL_SECONDS: Final = 15.0
 """The default timeout of a unary call."""
 
-FLOW: Final[tuple[tuple[str, Any], ...]] = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1 << 20))
+FLOW_CONTROL_OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 1 << 20),
+)
 """A fixed flow control window for all streams. gRPC's BDP probing would send a ping for every message received, which
 was three quarters of an idle cluster's traffic.
 """

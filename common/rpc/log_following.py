@@ -19,7 +19,7 @@ OpenLogStream = Callable[[LogOptions], AsyncIterator[LogMessage]]
 
 async def follow_logs(open_stream: OpenLogStream, options: LogOptions) -> AsyncIterator[LogMessage]:
     """Yield lines and notes until the service is removed. Raises Unavailable after a long outage of the managers."""
-    deduplicator, policy = LogDeduplicator(), ReconnectPolicy(may_be_silent=True)
+    deduplicator, policy = LogDeduplicator(), ReconnectPolicy(may_be_idle=True)
     request, has_started, started_at = options, False, SYSTEM_CLOCK.now()
     while True:
         try:

@@ -18,9 +18,10 @@ _OVERHEAD_BYTES = 500
 
 
 async def in_timestamp_order(
-    messages: AsyncIterator[LogMessage], *, held_max: int = HELD_BYTES_MAX
+    messages: AsyncIterator[LogMessage], *, max_buffered_bytes: int = HELD_BYTES_MAX
 ) -> AsyncIterator[LogMessage]:
-    """Yield a finite stream in timestamp order. Above `held_max` buffered bytes, yield the earliest lines so far.
+    """Yield a finite stream in timestamp order. Above `max_buffered_bytes` buffered bytes, yield the earliest lines so
+    far.
 
     The lines of one container keep their order, even if the clock was set back. Notes about missing logs come last.
     """
@@ -34,7 +35,7 @@ async def in_timestamp_order(
             latest[source] = timestamp
             heapq.heappush(heap, (timestamp, next(sequence), message))
             size += _cost(message)
-        while size > held_max:
+        while size > max_buffered_bytes:
             message = heapq.heappop(heap)[2]
             size -= _cost(message)
             yield message

@@ -19,11 +19,11 @@ _RETRY = Backoff(0.2, 5.0)
 class ReconnectPolicy:
     """The retry state of one request that is repeated whenever the connection is lost.
 
-    Set `may_be_silent` for a stream that can be idle for days: a long-lived attempt then counts as a success.
+    Set `may_be_idle` for a stream that can be idle for days: a long-lived attempt then counts as a success.
     """
 
-    def __init__(self, *, may_be_silent: bool = False) -> None:
-        self._may_be_silent = may_be_silent
+    def __init__(self, *, may_be_idle: bool = False) -> None:
+        self._may_be_silent = may_be_idle
         self._attempted_at = SYSTEM_CLOCK.monotonic()
         self._lost_since: float | None = None
         self._attempt = 0
@@ -46,7 +46,7 @@ class ReconnectPolicy:
 
 async def retry_while_unavailable(wait: Callable[[], Awaitable[T]]) -> T:
     """Return the result of a long wait, which is retried when its daemon restarts. Raises Unavailable."""
-    retry = ReconnectPolicy(may_be_silent=True)
+    retry = ReconnectPolicy(may_be_idle=True)
     while True:
         try:
             return await wait()

@@ -38,7 +38,7 @@ from pyswarm.common.rpc.identity import (
     current_caller,
     set_caller,
 )
-from pyswarm.common.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
+from pyswarm.common.rpc.limits import FLOW_CONTROL_OPTIONS, MESSAGE_MAX_BYTES, NO_LIMIT
 from pyswarm.common.rpc.user_gate import UserDirectory, admit_user
 from pyswarm.common.rules.node_faults import node_condition_of
 from pyswarm.proto.codec.errors import NODE_CONDITION_KEY, to_status
@@ -61,7 +61,7 @@ log = get_logger(__name__)
 OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.max_receive_message_length", MESSAGE_MAX_BYTES),
     ("grpc.max_send_message_length", NO_LIMIT),
-    *FLOW,
+    *FLOW_CONTROL_OPTIONS,
     # Keepalives only detect vanished clients. Node sessions have their own heartbeats, and there are thousands.
     ("grpc.keepalive_time_ms", 60_000),
     ("grpc.keepalive_timeout_ms", 10_000),
@@ -337,10 +337,10 @@ def _status_of(
 
 
 def build_server(
-    gate: AuthInterceptor, add_servicers: Sequence[AddServicer], *, interceptors: Sequence[Any] = ()
+    auth_interceptor: AuthInterceptor, add_servicers: Sequence[AddServicer], *, interceptors: Sequence[Any] = ()
 ) -> grpc.aio.Server:
     """Return a server that runs the auth interceptor, then `interceptors`. The caller adds ports and starts it."""
-    server = grpc.aio.server(interceptors=[gate, *interceptors], options=OPTIONS)
+    server = grpc.aio.server(interceptors=[auth_interceptor, *interceptors], options=OPTIONS)
     for add in add_servicers:
         add(_GenericHandlersOnly(server))
     return server
@@ -402,16 +402,16 @@ async def serve_unix(
     *,
     cluster_id: str = "",
     interceptors: Sequence[Any] = (),
-    gate: AuthInterceptor | None = None,
+    auth_interceptor: AuthInterceptor | None = None,
 ) -> grpc.aio.Server:
     """Start a server on a unix socket that only its owner can open, and return it.
 
-    The socket appears under its name only once it answers: its existence means readiness. `gate` replaces the
-    default auth interceptor, and must also have the listener kind LOCAL.
+    The socket appears under its name only once it answers: its existence means readiness. `auth_interceptor` replaces
+    the default auth interceptor, and must also have the listener kind LOCAL.
     """
     path.parent.mkdir(parents=True, exist_ok=True)
-    gate = gate or AuthInterceptor(ListenerKind.LOCAL, cluster_id=cluster_id)
-    server = build_server(gate, add_servicers, interceptors=interceptors)
+    auth_interceptor = auth_interceptor or AuthInterceptor(ListenerKind.LOCAL, cluster_id=cluster_id)
+    server = build_server(auth_interceptor, add_servicers, interceptors=interceptors)
     temporary = path.with_suffix(".starting")
     temporary.unlink(missing_ok=True)
     old_umask = os.umask(0o177)

@@ -65,16 +65,18 @@ def has_same_images(spec: ServiceSpec, deployed: ServiceSpec) -> bool:
     return set(images_of(spec.task_template)) == set(images_of(deployed.task_template))
 
 
-def kept_platforms(spec: ServiceSpec, deployed: ServiceSpec | None, *, adds_missing: bool = True) -> Platforms | None:
+def reusable_platforms(
+    spec: ServiceSpec, deployed: ServiceSpec | None, *, resolve_missing: bool = True
+) -> Platforms | None:
     """Return the deployed platforms if they still apply, or None if they must be looked up.
 
-    If `adds_missing` is true, also return None for a service that has no platforms yet. Jobs are exempt, because any
+    If `resolve_missing` is true, also return None for a service that has no platforms yet. Jobs are exempt, because any
     change to a job's spec runs it again.
     """
     if deployed is None or not has_same_images(spec, deployed):
         return None
     platforms = deployed.task_template.placement.platforms
-    return platforms if platforms or spec.mode.is_job or not adds_missing else None
+    return platforms if platforms or spec.mode.is_job or not resolve_missing else None
 
 
 def common_platforms(spec: ServiceSpec, by_image: Mapping[str, Platforms]) -> Platforms:

@@ -80,7 +80,7 @@ def with_setting(autoscale: Autoscale, key: str, text: str) -> Autoscale:
 
 
 def _count(text: str) -> int:
-    count = whole_number(text, most=2**63 - 1)
+    count = whole_number(text, maximum=2**63 - 1)
     if count is None:
         raise InvalidArgument(f'"{text}" is not a number of replicas', remedy="Write a whole number: 2.")
     return count

@@ -17,7 +17,7 @@ def canary_problems(what: str, steps: Sequence[str]) -> Iterator[Problem]:
     sizes: dict[bool, list[int]] = {True: [], False: []}
     for step in steps:
         is_percent = step.endswith("%")
-        number = whole_number(step.removesuffix("%"), most=100 if is_percent else 1_000_000)
+        number = whole_number(step.removesuffix("%"), maximum=100 if is_percent else 1_000_000)
         if not number:
             yield Problem(f"invalid {what} canary step {step!r}", REMEDY)
             return

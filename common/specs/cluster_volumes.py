@@ -41,10 +41,10 @@ SCHEDULED_SNAPSHOTS_MAX: Final = 32
 
 SNAPSHOT_OPTIONS: Final = ("snapshot-schedule", "snapshot-keep")
 
-SET_OPTIONS: Final = ("standby", "standby-spread", "backup", "backup-schedule", "backup-keep", *SNAPSHOT_OPTIONS)
+GROUP_OPTIONS: Final = ("standby", "standby-spread", "backup", "backup-schedule", "backup-keep", *SNAPSHOT_OPTIONS)
 """The options that must be equal for all volumes that one task mounts."""
 
-OPTIONS: Final = (*SET_OPTIONS, "required-bytes", "limit-bytes", "availability", "failover", "sharing")
+OPTIONS: Final = (*GROUP_OPTIONS, "required-bytes", "limit-bytes", "availability", "failover", "sharing")
 
 _OFF: Final = "off"
 _VALUE_LENGTH_MAX: Final = 256
@@ -115,8 +115,8 @@ def cluster_options(options: Mapping[str, str]) -> ClusterOptions:
     return _parsed(options)
 
 
-def differing_set_options(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
-    """Return the `SET_OPTIONS` whose meaning differs between two volumes with valid options."""
+def differing_group_options(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
+    """Return the `GROUP_OPTIONS` whose meaning differs between two volumes with valid options."""
     first_values, second_values = (
         (
             *(opts.standby_seconds, opts.standby_spread),
@@ -125,7 +125,7 @@ def differing_set_options(first: Mapping[str, str], second: Mapping[str, str]) -
         )
         for opts in map(_parsed, (first, second))
     )
-    return [key for key, a, b in zip(SET_OPTIONS, first_values, second_values, strict=True) if a != b]
+    return [key for key, a, b in zip(GROUP_OPTIONS, first_values, second_values, strict=True) if a != b]
 
 
 def cluster_option_problems(options: Mapping[str, str]) -> Iterator[Problem]:

@@ -97,7 +97,7 @@ def parse_gpus(text: str) -> DeviceRequest:
 
 def parse_count(text: str) -> int:
     """Parse a device count: `all` or a number. Raises InvalidArgument."""
-    count = ALL_DEVICES if text in ("all", "-1") else whole_number(text, most=_COUNT_MAX)
+    count = ALL_DEVICES if text in ("all", "-1") else whole_number(text, maximum=_COUNT_MAX)
     if count is None:
         raise InvalidArgument(f'invalid count ({text}): value must be either "all" or an integer', remedy=_GPUS_REMEDY)
     return count

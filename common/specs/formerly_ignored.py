@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.specs.privileges import with_records
+from pyswarm.common.specs.privileges import with_confinement_and_tuning
 from pyswarm.proto.model.confinement import CDI, UNCONFINED, Confinement, Tuning
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 
@@ -64,4 +64,4 @@ def _copy_key(key: str, source: ContainerSpec, target: ContainerSpec) -> Contain
         cdi_requests = (request for request in original.device_requests if request.driver == CDI)
         confinement = replace(confinement, device_requests=(*cdi_requests, *others))
     confinement = replace(confinement, **{field: getattr(original, field) for field in _FIELDS.get(key, ())})
-    return with_records(target, confinement, tuning)
+    return with_confinement_and_tuning(target, confinement, tuning)

@@ -63,7 +63,7 @@ def _parts(text: str) -> tuple[str, str]:
 
 
 def _counted(text: str, kind: str, count: str) -> GenericResource:
-    number = whole_number(count, most=_COUNT_MAX)
+    number = whole_number(count, maximum=_COUNT_MAX)
     if not number:
         raise InvalidArgument(
             f"generic resource {text!r}: the count is out of range", remedy=f"Give 1 to {_COUNT_MAX} units."

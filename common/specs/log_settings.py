@@ -118,24 +118,24 @@ class SplunkSettings:
 
 @dataclass(frozen=True)
 class LogSettings:
-    """`largest_file_bytes` 0 means no limit, `facility` is a syslog number, and `address` None is the local syslog.
+    """`max_file_bytes` 0 means no limit, `facility` is a syslog number, and `address` None is the local syslog.
 
     If the driver forwards logs, the file settings apply to the cache. `line_overhead_bytes` count towards the
-    size for each line. With `packs_full_files`, rotated files are compressed. With `may_be_absent`, the container
-    starts even if the destination is down, and its output is buffered until the destination is up.
+    size for each line. With `compresses_rotated_files`, rotated files are compressed. With `connects_async`, the
+    container starts even if the destination is down, and its output is buffered until the destination is up.
     """
 
     driver: str = JSON_FILE
     is_readable: bool = True
-    largest_file_bytes: int = _JSON_FILES[0]
-    most_files: int = _JSON_FILES[1]
+    max_file_bytes: int = _JSON_FILES[0]
+    max_files: int = _JSON_FILES[1]
     line_overhead_bytes: int = 0
-    packs_full_files: bool = False
+    compresses_rotated_files: bool = False
     is_blocking: bool = True
     buffer_bytes: int = MIB
     tag: str = "{{.ID}}"
     address: LogAddress | None = None
-    may_be_absent: bool = False
+    connects_async: bool = False
     compression: str = COMPRESSIONS[0]
     compression_level: int = 1
     has_sub_seconds: bool = False
@@ -211,7 +211,7 @@ def log_settings(config: LogDriver) -> LogSettings:
         raise InvalidArgument(problem.message, remedy=problem.remedy)
     driver, options = config.name or JSON_FILE, config.options
     values = {name: parse(options[name]) for name, parse in _PARSERS.items() if name in options}
-    may_be_absent = values.get("fluentd-async", values.get("fluentd-async-connect", False))
+    connects_async = values.get("fluentd-async", values.get("fluentd-async-connect", False))
     default_address = LogAddress("tcp", host="localhost", port=_FLUENTD_PORT) if driver == FLUENTD else None
     prefix = "" if driver in READABLE else "cache-"
     (size, files), overhead = (
@@ -220,16 +220,16 @@ def log_settings(config: LogDriver) -> LogSettings:
     return LogSettings(
         driver=driver,
         is_readable=driver in READABLE or not values.get("cache-disabled", driver == NONE),
-        largest_file_bytes=values.get(f"{prefix}max-size", size),
-        most_files=values.get(f"{prefix}max-file", files),
+        max_file_bytes=values.get(f"{prefix}max-size", size),
+        max_files=values.get(f"{prefix}max-file", files),
         # Counting lines costs a copy of the output, so it is done only for a limit that the user chose.
         line_overhead_bytes=overhead if values.get(f"{prefix}max-size") else 0,
-        packs_full_files=values.get(f"{prefix}compress", driver != JSON_FILE),
-        is_blocking=values.get("mode", True) and not may_be_absent,
+        compresses_rotated_files=values.get(f"{prefix}compress", driver != JSON_FILE),
+        is_blocking=values.get("mode", True) and not connects_async,
         buffer_bytes=values.get("max-buffer-size", values.get("fluentd-buffer-limit", MIB)),
         tag=values.get("tag", LogSettings.tag),
         address=values.get(f"{driver}-address", default_address),
-        may_be_absent=may_be_absent,
+        connects_async=connects_async,
         compression=values.get("gelf-compression-type", LogSettings.compression),
         compression_level=values.get("gelf-compression-level", LogSettings.compression_level),
         has_sub_seconds=values.get("fluentd-sub-second-precision", False),
@@ -285,7 +285,7 @@ def _size(text: str) -> int:
 
 
 def _count(text: str) -> int:
-    count = whole_number(text, most=1000)
+    count = whole_number(text, maximum=1000)
     if not count:
         raise InvalidArgument(f'invalid number of files "{text}"', remedy="Write a number from 1 to 1000.")
     return count
@@ -391,7 +391,7 @@ def _compression(text: str) -> str:
 
 
 def _level(text: str) -> int:
-    level = 1 if text == "-1" else whole_number(text, most=9)
+    level = 1 if text == "-1" else whole_number(text, maximum=9)
     if level is None:
         raise InvalidArgument(f'invalid compression level "{text}"', remedy="Write a number from 0 to 9.")
     return level
@@ -400,7 +400,7 @@ def _level(text: str) -> int:
 def _facility(text: str) -> int:
     if text in FACILITIES and text:
         return FACILITIES.index(text)
-    if (number := whole_number(text, most=len(FACILITIES) - 1)) is not None:
+    if (number := whole_number(text, maximum=len(FACILITIES) - 1)) is not None:
         return number
     names = ", ".join(name for name in FACILITIES if name)
     raise InvalidArgument(f'syslog facility "{text}" is unknown', remedy=f"Facilities are {names}.")

@@ -89,7 +89,7 @@ def remedy_for(privileges: Sequence[Privilege], node: NodeDescription, name: str
     return f"Write {lines} below [services] in /etc/pyswarm/config.toml of {name}, and restart pyswarmd there."
 
 
-def with_records(container: ContainerSpec, confinement: Confinement, tuning: Tuning) -> ContainerSpec:
+def with_confinement_and_tuning(container: ContainerSpec, confinement: Confinement, tuning: Tuning) -> ContainerSpec:
     """Return the container with this confinement and tuning. Either is stored as None if it has only defaults."""
     return replace(
         container,

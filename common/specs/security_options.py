@@ -65,7 +65,7 @@ def name_and_value(option: str) -> tuple[str, str]:
     return option[:at], option[at + 1 :]
 
 
-def names_a_file(seccomp: str | None) -> bool:
+def is_profile_path(seccomp: str | None) -> bool:
     """Whether what follows `seccomp=` is a file's name, not a profile."""
     return seccomp is not None and seccomp not in ("", UNCONFINED) and not seccomp.lstrip().startswith("{")
 

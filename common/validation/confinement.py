@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.common.problems import Problem, caught, negative
+from pyswarm.common.problems import Problem, caught, negative_problems
 from pyswarm.common.specs.device_text import are_permissions, is_cdi_name, parse_rule
 from pyswarm.proto.model.confinement import (
     ALL_DEVICES,
@@ -80,7 +80,7 @@ def tuning_problems(tuning: Tuning, limits: Resources) -> Iterator[Problem]:
     for device in tuning.device_limits:
         yield from _path_problems("block device", device.path)
         rate = min(device.read_bytes, device.written_bytes, device.reads, device.writes)
-        yield from negative(f"the I/O rate of {device.path}", rate)
+        yield from negative_problems(f"the I/O rate of {device.path}", rate)
     parent = tuning.cgroup_parent
     if parent and not all(_PARENT.fullmatch(name) for name in parent.strip("/").split("/")):
         yield Problem(f"invalid cgroup parent {parent!r}", "Use letters, digits, `_`, `.` and `-`, with / between.")
@@ -114,8 +114,8 @@ def _cpu_problems(tuning: Tuning, limits: Resources) -> Iterator[Problem]:
         yield Problem(
             "CPU cfs quota can not be less than 1ms (i.e. 1000)", "Give it in microseconds, or -1 for no limit."
         )
-    yield from negative("CPU real-time period", tuning.cpu_realtime_period_us)
-    yield from negative("CPU real-time runtime", tuning.cpu_realtime_runtime_us)
+    yield from negative_problems("CPU real-time period", tuning.cpu_realtime_period_us)
+    yield from negative_problems("CPU real-time runtime", tuning.cpu_realtime_runtime_us)
     if 0 < tuning.cpu_realtime_period_us < tuning.cpu_realtime_runtime_us:
         yield Problem("cpu real-time runtime cannot be higher than cpu real-time period", "Give a shorter runtime.")
     for what, text in (("cpus", tuning.cpuset_cpus), ("mems", tuning.cpuset_mems)):

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from pyswarm.common.problems import Problem, caught, negative
+from pyswarm.common.problems import Problem, caught, negative_problems
 from pyswarm.common.rules.windows import is_drive_path, is_windows_path
 from pyswarm.common.specs.backup_labels import backup_label_problems
 from pyswarm.common.specs.cluster_volumes import cluster_mount_problems, is_cluster_mount
@@ -53,7 +53,7 @@ def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
         yield Problem(
             f"stop signal {spec.stop_signal!r} is unknown", "Name a signal (SIGTERM) or give its number (15)."
         )
-    yield from negative("stop grace period", spec.stop_grace_period_seconds)
+    yield from negative_problems("stop grace period", spec.stop_grace_period_seconds)
     for capability in (*spec.capability_add, *spec.capability_drop):
         if capability.upper().removeprefix("CAP_") not in CAPABILITIES | {"ALL"}:
             yield Problem(f"capability {capability!r} is unknown", "See capabilities(7) for the names, or use ALL.")
@@ -123,7 +123,7 @@ def _mount_problems(mounts: tuple[Mount, ...], *, is_privileged: bool) -> Iterat
             yield from _volume_problems(mount, mount.volume)
         if mount.type is MountType.TMPFS and mount.source:
             yield Problem(f"the tmpfs at {target} has a source", "Remove the source: a tmpfs starts empty.")
-        yield from negative(f"tmpfs size at {target}", mount.tmpfs_size_bytes)
+        yield from negative_problems(f"tmpfs size at {target}", mount.tmpfs_size_bytes)
         yield from _option_problems(mount)
 
 

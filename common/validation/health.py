@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, negative
+from pyswarm.common.problems import Problem, negative_problems
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 
 HTTP_KINDS: Final = ("HTTP", "HTTPS")
@@ -23,7 +23,7 @@ def health_problems(spec: ContainerSpec) -> Iterator[Problem]:
     yield from _check_problems("readiness check", spec.readiness)
     if spec.readiness != HealthConfig() and not spec.readiness.test:
         yield Problem("the readiness check has no test", "Specify what to probe: a command, HTTP, HTTPS, TCP or GRPC.")
-    yield from negative("drain delay", spec.drain_delay_seconds)
+    yield from negative_problems("drain delay", spec.drain_delay_seconds)
     if any("\0" in word for word in spec.pre_stop):
         yield Problem("the pre-stop hook contains a NUL character", "Remove the NUL character.")
 
@@ -57,12 +57,12 @@ def _check_problems(what: str, config: HealthConfig) -> Iterator[Problem]:
         ("start period", config.start_period_seconds),
         ("start interval", config.start_interval_seconds),
     ):
-        yield from negative(f"{what}: {name}", seconds)
+        yield from negative_problems(f"{what}: {name}", seconds)
         if 0 < seconds < MIN_SECONDS:
             yield Problem(
                 f"the {what}'s {name} is too short: {seconds:g} s", "Give at least one millisecond, or omit it."
             )
-    yield from negative(f"{what}: retries", config.retries)
+    yield from negative_problems(f"{what}: retries", config.retries)
 
 
 def _header_problems(what: str, config: HealthConfig) -> Iterator[Problem]:

@@ -134,7 +134,7 @@ def _option_problems(spec: NetworkSpec) -> Iterator[Problem]:
     if spec.is_encrypted and spec.driver == BRIDGE:
         yield Problem("a bridge network cannot be encrypted: its packets never leave the node", "Use overlay.")
     if (text := spec.options.get(MTU_OPTION)) is not None:
-        mtu, mtu_min = whole_number(text, most=MTU_MAX), MTU_MIN_IPV6 if spec.ipv6 else MTU_MIN
+        mtu, mtu_min = whole_number(text, maximum=MTU_MAX), MTU_MIN_IPV6 if spec.ipv6 else MTU_MIN
         if mtu is None or 0 < mtu < mtu_min:
             yield Problem(
                 f"invalid MTU {text!r}", f"Give a number from {mtu_min} to {MTU_MAX}, or omit it to use the nodes' MTU."

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, caught, negative
+from pyswarm.common.problems import Problem, caught, negative_problems
 from pyswarm.common.specs.generic_resources import parse_reservation
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, ResourceRequirements, Resources
 
@@ -35,7 +35,7 @@ def _resource_problems(what: str, resources: Resources, min_memory: int) -> Iter
     if resources.memory_bytes and resources.memory_bytes < min_memory:
         remedy = f"Give at least {min_memory >> 20} MiB, or omit it."
         yield Problem(f"the memory {what} is too small: {resources.memory_bytes} bytes", remedy)
-    yield from negative(f"pids {what}", resources.pids)
+    yield from negative_problems(f"pids {what}", resources.pids)
     if resources.pids > PIDS_MAX:
         yield Problem(
             f"the pids {what} is too large: {resources.pids}", f"Give at most {PIDS_MAX}, the kernel's maximum."

@@ -83,7 +83,7 @@ def _file_problems(what: str, file: FileTarget) -> Iterator[Problem]:
     if ".." in file.name.split("/") or file.name.endswith("/") or "\0" in file.name:
         yield Problem(f"{what} has an invalid target {file.name!r}", "Give a file name, or an absolute path without ..")
     for field, number in (("uid", file.uid), ("gid", file.gid)):
-        if whole_number(number, most=2**32 - 2) is None:
+        if whole_number(number, maximum=2**32 - 2) is None:
             yield Problem(
                 f"{what} has an invalid {field} {number!r}", "Give a numeric ID: user and group names are not resolved."
             )

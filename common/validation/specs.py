@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
 
-from pyswarm.common.problems import Problem, caught, label_problems, negative, raise_if_any, size_problems
+from pyswarm.common.problems import Problem, caught, label_problems, negative_problems, raise_if_any, size_problems
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.autoscale import autoscale_problems
 from pyswarm.common.specs.canary import canary_problems
@@ -94,7 +94,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from _fs_group_problems(template.fs_group)
     yield from _restart_problems(template.restart_policy)
     yield from _placement_problems(template.placement)
-    yield from negative("force_update", template.force_update)
+    yield from negative_problems("force_update", template.force_update)
     yield from log_driver_problems(template.log_driver)
     yield from _mode_problems(spec.mode)
     yield from autoscale_problems(spec, replicas_max=MAX_REPLICAS)
@@ -103,7 +103,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from ordinal_problems(spec)
     yield from _update_problems("update", spec.update_config)
     yield from _update_problems("rollback", spec.rollback_config)
-    yield from negative("move parallelism", spec.move_config.parallelism)
+    yield from negative_problems("move parallelism", spec.move_config.parallelism)
     if spec.move_config != MoveConfig() and spec.mode.replicated is None:
         yield Problem("only replicated services are moved and rebalanced", "Remove the move configuration.")
     yield from _schedule_problems(spec)
@@ -131,7 +131,7 @@ def _name_problems(what: str, name: str) -> Iterator[Problem]:
 
 
 def _fs_group_problems(group: str) -> Iterator[Problem]:
-    if group and whole_number(group, most=GROUP_ID_MAX) is None:
+    if group and whole_number(group, maximum=GROUP_ID_MAX) is None:
         yield Problem(f"invalid fs_group {group!r}", f"Give a numeric group ID from 0 to {GROUP_ID_MAX}.")
 
 
@@ -154,10 +154,10 @@ def _stable_slot_problems(spec: ServiceSpec) -> Iterator[Problem]:
 
 def _restart_problems(policy: RestartPolicy) -> Iterator[Problem]:
     yield from _unset_problems("restart condition", policy.condition)
-    yield from negative("restart delay", policy.delay_seconds)
-    yield from negative("restart max attempts", policy.max_attempts)
-    yield from negative("restart window", policy.window_seconds)
-    yield from negative("restart max delay", policy.max_delay_seconds)
+    yield from negative_problems("restart delay", policy.delay_seconds)
+    yield from negative_problems("restart max attempts", policy.max_attempts)
+    yield from negative_problems("restart window", policy.window_seconds)
+    yield from negative_problems("restart max delay", policy.max_delay_seconds)
 
 
 def _placement_problems(placement: Placement) -> Iterator[Problem]:
@@ -175,7 +175,7 @@ def _placement_problems(placement: Placement) -> Iterator[Problem]:
         )
     if abs(placement.priority) > PRIORITY_MAX:
         yield Problem(f"invalid priority {placement.priority}", f"Give one from -{PRIORITY_MAX} to {PRIORITY_MAX}.")
-    yield from negative("max replicas per node", placement.max_replicas)
+    yield from negative_problems("max replicas per node", placement.max_replicas)
 
 
 def _mode_problems(mode: ServiceMode) -> Iterator[Problem]:
@@ -189,7 +189,7 @@ def _mode_problems(mode: ServiceMode) -> Iterator[Problem]:
             yield Problem(
                 f"invalid number of job completions: {job.total_completions}", f"Use 1 to {MAX_REPLICAS} replicas."
             )
-        yield from negative("max concurrent", job.max_concurrent)
+        yield from negative_problems("max concurrent", job.max_concurrent)
 
 
 def _job_problems(spec: ServiceSpec) -> Iterator[Problem]:
@@ -213,18 +213,18 @@ def _schedule_problems(spec: ServiceSpec) -> Iterator[Problem]:
     except InvalidArgument as error:
         yield Problem(error.message, error.remedy)
     yield from _unset_problems("concurrency of runs", schedule.concurrency)
-    yield from negative("missed run window", schedule.missed_run_window_seconds)
-    yield from negative("number of completed runs to keep", schedule.keep_completed)
-    yield from negative("number of failed runs to keep", schedule.keep_failed)
+    yield from negative_problems("missed run window", schedule.missed_run_window_seconds)
+    yield from negative_problems("number of completed runs to keep", schedule.keep_completed)
+    yield from negative_problems("number of failed runs to keep", schedule.keep_failed)
 
 
 def _update_problems(what: str, config: UpdateConfig) -> Iterator[Problem]:
     yield from _unset_problems(f"{what} failure action", config.failure_action)
     yield from _unset_problems(f"{what} order", config.order)
-    yield from negative(f"{what} parallelism", config.parallelism)
-    yield from negative(f"{what} delay", config.delay_seconds)
-    yield from negative(f"{what} monitor", config.monitor_seconds)
-    yield from negative(f"{what} progress deadline", config.progress_deadline_seconds)
+    yield from negative_problems(f"{what} parallelism", config.parallelism)
+    yield from negative_problems(f"{what} delay", config.delay_seconds)
+    yield from negative_problems(f"{what} monitor", config.monitor_seconds)
+    yield from negative_problems(f"{what} progress deadline", config.progress_deadline_seconds)
     yield from canary_problems(what, config.canary)
     if not 0 <= config.max_failure_ratio <= 1:
         yield Problem(f"invalid {what} failure ratio {config.max_failure_ratio:g}", "Give a ratio from 0 to 1.")
@@ -262,7 +262,7 @@ def _node_problems(spec: NodeSpec) -> Iterator[Problem]:
     yield from label_problems(spec.labels)
     yield from _unset_problems("role", spec.role)
     yield from _unset_problems("availability", spec.availability)
-    yield from negative("drain timeout", spec.drain_timeout_seconds)
+    yield from negative_problems("drain timeout", spec.drain_timeout_seconds)
     yield from size_problems(spec, MAX_NODE_BYTES)
 
 
@@ -271,14 +271,14 @@ def _cluster_problems(spec: ClusterSpec) -> Iterator[Problem]:
         yield Problem(
             f"the certificate expiry is too short: {spec.node_cert_expiry_seconds:g} s", "Give at least one hour."
         )
-    yield from negative("certificate expiry", spec.node_cert_expiry_seconds)
+    yield from negative_problems("certificate expiry", spec.node_cert_expiry_seconds)
     if not spec.heartbeat_period_seconds >= MIN_HEARTBEAT_SECONDS:
         yield Problem(
             f"the heartbeat period is too short: {spec.heartbeat_period_seconds:g} s",
             f"Give at least {MIN_HEARTBEAT_SECONDS:g} seconds.",
         )
-    yield from negative("heartbeat period", spec.heartbeat_period_seconds)
-    yield from negative("time after which nodes are removed", spec.remove_down_nodes_after_seconds)
+    yield from negative_problems("heartbeat period", spec.heartbeat_period_seconds)
+    yield from negative_problems("time after which nodes are removed", spec.remove_down_nodes_after_seconds)
     if 0 < spec.remove_down_nodes_after_seconds < MIN_DOWN_SECONDS:
         yield Problem(
             f"the delay before down nodes are removed is too short: {spec.remove_down_nodes_after_seconds:g} s",

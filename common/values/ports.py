@@ -87,7 +87,7 @@ def check_protocol(text: str) -> str:
 def port_range(text: str, entry: str, *, remedy: str = _REMEDY) -> range:
     """Return the ports in `80` or `80-82`, which is a part of `entry`. Raises InvalidArgument."""
     first, dash, last = text.partition("-")
-    start, end = (whole_number(part, most=PORT_MAX) for part in (first, last if dash else first))
+    start, end = (whole_number(part, maximum=PORT_MAX) for part in (first, last if dash else first))
     if not start or not end or end < start:
         raise InvalidArgument(
             f'port "{entry}" is not between 1 and {PORT_MAX}, or its range is reversed', remedy=remedy

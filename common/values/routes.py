@@ -49,7 +49,7 @@ def parse_protocol(text: str) -> str:
 
 
 def parse_target_port(text: str) -> int:
-    port = whole_number(text, most=PORT_MAX)
+    port = whole_number(text, maximum=PORT_MAX)
     if not port:
         raise InvalidArgument(
             f"invalid target port {text!r} of a route",

@@ -17,7 +17,7 @@ _REALTIME_SIGNAL = re.compile(r"RTM(?:IN\+|AX-)([0-9]{1,2})")
 def is_signal(text: str) -> bool:
     """Return whether `text` names a signal, with or without SIG, or is the number of one."""
     if text.isdecimal():
-        return bool(whole_number(text, most=64))
+        return bool(whole_number(text, maximum=64))
     name = text.upper().removeprefix("SIG")
     realtime = _REALTIME_SIGNAL.fullmatch(name)
     return name in SIGNALS or (realtime is not None and int(realtime[1]) <= 30)

@@ -29,15 +29,15 @@ _SIZE_MAX_BYTES = 2**63 - 1
 NANO_CPUS_PER_CPU = 10**9
 
 
-def whole_number(text: str, *, most: int) -> int | None:
-    """Parse a string of digits. Return None for anything else, and for a number above `most`.
+def whole_number(text: str, *, maximum: int) -> int | None:
+    """Parse a string of digits. Return None for anything else, and for a number above `maximum`.
 
     `int` alone would raise ValueError for thousands of digits.
     """
     if len(text) > _DIGITS_MAX or not (text.isascii() and text.isdigit()):
         return None
     number = int(text)
-    return number if number <= most else None
+    return number if number <= maximum else None
 
 
 def parse_duration(text: str) -> float:

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 from pyswarm.deploy.aws.api import AwsApi
 from pyswarm.deploy.aws.config import MANAGER_ROOT_GIB, AwsConfig
-from pyswarm.deploy.machines.interface import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
+from pyswarm.deploy.machines.interface import HOURS_PER_MONTH, DeployError, DesiredCluster, Price, PriceItem
 
 _LINUX = {"operatingSystem": "Linux", "tenancy": "Shared", "preInstalledSw": "NA", "capacitystatus": "Used"}
 _ZONES = 3
@@ -51,7 +51,7 @@ def price_of(api: AwsApi, config: AwsConfig, desired: DesiredCluster) -> Price:
         )
     machines = desired.managers + desired.workers
     gib = machines * config.disk_gib + desired.managers * MANAGER_ROOT_GIB
-    items.append(PriceItem("GiB of disks, gp3", gib, None if gib_month is None else gib_month / HOURS_A_MONTH))
+    items.append(PriceItem("GiB of disks, gp3", gib, None if gib_month is None else gib_month / HOURS_PER_MONTH))
     items.append(PriceItem("public addresses", machines, address))
     notes = [_NOTE]
     if config.access.has_load_balancer:

@@ -103,7 +103,7 @@ class Lifecycle:
             try:
                 step = await self.machine.advance()
                 if isinstance(step, joining.NoAction):
-                    await self.machine.maintain_board()
+                    await self.machine.maintain_shared_store()
                     is_node.set()
                     pause, waiting.last, attempt, failures = MAINTENANCE_SECONDS, "", 0, 0
                 elif isinstance(step, joining.Wait):

@@ -84,7 +84,7 @@ class Machine:
                 assert_never(step)
         return step
 
-    async def maintain_board(self) -> None:
+    async def maintain_shared_store(self) -> None:
         """On a manager, update the shared store and secrets, and remove a dead manager so that a new one can join."""
         if self.role != "manager" or (await self._node.status()).role != "manager":
             return

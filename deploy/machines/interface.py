@@ -19,7 +19,7 @@ from typing import Protocol, runtime_checkable
 from pyswarm.deploy.machines.shells import Shell
 from pyswarm.proto.errors import FailedPrecondition
 
-HOURS_A_MONTH = 730
+HOURS_PER_MONTH = 730
 
 Report = Callable[[str], None]
 """Receives one line of progress, from any thread."""
@@ -102,7 +102,7 @@ class Machine:
 class PriceItem:
     what: str
     count: float
-    dollars_an_hour: float | None
+    dollars_per_hour: float | None
     """Per unit; None if unknown."""
 
 

@@ -29,7 +29,7 @@ class Commit(NamedTuple):
     timestamp: int
     release: str = ""
     """The version in its tag, if it has one."""
-    is_changed: bool = False
+    is_dirty: bool = False
     """Whether the working tree has uncommitted changes."""
 
 
@@ -44,14 +44,14 @@ def version_of_tree(root: Path) -> str:
 def version_of(changelog: str, commit: Commit | None) -> str:
     """Return a PEP 440 version. A later commit gets a higher version."""
     if commit is not None and commit.release:
-        return commit.release + ("+changed" if commit.is_changed else "")
+        return commit.release + ("+changed" if commit.is_dirty else "")
     heading = _HEADING.search(changelog)
     if heading is None:
         raise ValueError(f"CHANGELOG.md names no release. Give it a heading such as `## 1.2.3 ({_NOT_RELEASED} yet)`.")
     timestamp, revision = "0", "unknown"
     if commit is not None:
         timestamp = datetime.fromtimestamp(commit.timestamp, UTC).strftime("%Y%m%d%H%M%S")
-        revision = f"g{commit.id[:8]}" + (".changed" if commit.is_changed else "")
+        revision = f"g{commit.id[:8]}" + (".changed" if commit.is_dirty else "")
     suffix = f".dev{timestamp}+{revision}" if _NOT_RELEASED in heading[2] else f"+{timestamp}.{revision}"
     return heading[1] + suffix
 
@@ -62,7 +62,7 @@ def _clone_commit(root: Path) -> Commit | None:
         return None
     try:
         output = _git(root, "log", "-1", "--no-show-signature", "--decorate=short", f"--format={_FORMAT}")
-        return _commit_in(output, is_changed=bool(_git(root, "status", "--porcelain", "--untracked-files=no")))
+        return _commit_in(output, is_dirty=bool(_git(root, "status", "--porcelain", "--untracked-files=no")))
     except (OSError, subprocess.SubprocessError) as error:
         print(f"failed to get the commit from git, so the version will not include it: {error}", file=sys.stderr)
         return None
@@ -75,11 +75,11 @@ def _git(root: Path, *arguments: str) -> str:
 
 def _archive_commit(root: Path) -> Commit | None:
     file = root / ".git_archival.txt"
-    return _commit_in(file.read_text(encoding="utf-8"), is_changed=False) if file.exists() else None
+    return _commit_in(file.read_text(encoding="utf-8"), is_dirty=False) if file.exists() else None
 
 
-def _commit_in(text: str, *, is_changed: bool) -> Commit | None:
+def _commit_in(text: str, *, is_dirty: bool) -> Commit | None:
     if (match := _COMMIT.match(text)) is None:
         return None
     tag = _TAG.search(match[3])
-    return Commit(match[1], int(match[2]), tag[1] if tag else "", is_changed)
+    return Commit(match[1], int(match[2]), tag[1] if tag else "", is_dirty)

@@ -6,7 +6,7 @@ from typing import Annotated, Final
 import aiohttp
 import msgspec
 
-from pyswarm.common.aws_signing import signed
+from pyswarm.common.aws_signing import sign_request
 from pyswarm.common.clock import Clock
 from pyswarm.common.node.machine_tokens import RegistryToken
 from pyswarm.common.values.cloud_registries import CloudRegistry
@@ -49,7 +49,9 @@ async def ecr_token(
     except Unavailable as error:
         raise Unavailable(error.message, remedy="Check that this is an EC2 instance with an IAM role.") from error
     url = endpoint_of(registry, environment)
-    headers = signed(url, _HEADERS, _BODY, by=role, region=registry.region, service="ecr", now=clock.now())
+    headers = sign_request(
+        url, _HEADERS, _BODY, credentials=role, region=registry.region, service="ecr", now=clock.now()
+    )
     try:
         async with proxied.post(url, data=_BODY, headers=headers, allow_redirects=False) as http_response:
             response = parse_response(_ACTION, http_response.status, await http_response.read())

@@ -129,7 +129,7 @@ class Control:
         async def solve() -> None:
             result.CopyFrom(await Solver(self._node, solve_request, job.publish).run(frontend_request))
 
-        await run_alongside(solve(), job.fail_when_over)
+        await run_alongside(solve(), job.raise_when_ended)
         return result
 
     async def _bridge_solve(

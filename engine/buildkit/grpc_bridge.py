@@ -16,14 +16,14 @@ from typing import Any, Final, Protocol
 import grpc
 import grpc.aio
 
-from pyswarm.common.rpc.limits import FLOW, MESSAGE_MAX_BYTES
+from pyswarm.common.rpc.limits import FLOW_CONTROL_OPTIONS, MESSAGE_MAX_BYTES
 from pyswarm.engine.concurrency import run_alongside
 from pyswarm.engine.http.errors import ClientDisconnected
 from pyswarm.engine.http.wire import CHUNK_BYTES, Wire
 
 _CONNECT_SECONDS: Final = 30.0
 _CALLS_MAX: Final = 1024
-_OPTIONS: Final = (("grpc.max_receive_message_length", MESSAGE_MAX_BYTES), *FLOW)
+_OPTIONS: Final = (("grpc.max_receive_message_length", MESSAGE_MAX_BYTES), *FLOW_CONTROL_OPTIONS)
 _SERVER_OPTIONS: Final = (("grpc.http2.max_ping_strikes", 0), ("grpc.max_concurrent_streams", _CALLS_MAX))
 _CHANNEL_OPTIONS: Final = (
     ("grpc.default_authority", "localhost"),

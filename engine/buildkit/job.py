@@ -35,7 +35,7 @@ class Job:
         self.is_over.set()
         self._changed.set()
 
-    async def fail_when_over(self) -> None:
+    async def raise_when_ended(self) -> None:
         """Raise once the job has ended. Running this alongside the build cancels the build at that point."""
         await self.is_over.wait()
         raise FailedPrecondition("the build was canceled", remedy="")

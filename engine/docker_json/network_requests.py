@@ -9,7 +9,7 @@ from pyswarm.proto.model.networks import BRIDGE, OVERLAY, NetworkSpec, Subnet
 
 class NewNetwork(NamedTuple):
     spec: NetworkSpec
-    is_of_cluster: bool
+    is_swarm_scoped: bool
 
 
 def new_network(body: JsonObject) -> NewNetwork:

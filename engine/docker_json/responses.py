@@ -29,14 +29,14 @@ def service_response(
     *,
     replicas: int | None = None,
     insert_defaults: bool = False,
-    is_whole: bool = True,
+    has_all_fields: bool = True,
 ) -> Json:
     """Return a service's JSON. `replicas` is the current count, which autoscaling may have changed."""
     result = service_json(service, networks)
     result["Spec"] = spec_for_client(service.spec, service.as_sent, insert_defaults=insert_defaults)
     if replicas is not None and service.spec.mode.replicated is not None:
         result["Spec"]["Mode"]["Replicated"]["Replicas"] = replicas
-    if not is_whole:
+    if not has_all_fields:
         without(result["Spec"], _NOT_PUBLIC)
     if service.previous_spec is not None:
         result["PreviousSpec"] = docker_spec(service.previous_spec)
@@ -77,13 +77,13 @@ class TaskResponses:
         revisions: Mapping[str, Revision],
         networks: Mapping[str, Network],
         *,
-        is_whole: bool = True,
+        has_all_fields: bool = True,
     ) -> None:
         self._services = services
         self._revisions = revisions
         self._networks = networks
         self._specs = {
-            id: without(docker_template(revision.task_template), () if is_whole else _NOT_IN_TEMPLATES)
+            id: without(docker_template(revision.task_template), () if has_all_fields else _NOT_IN_TEMPLATES)
             for id, revision in revisions.items()
         }
 

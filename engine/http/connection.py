@@ -87,15 +87,15 @@ class _Exchange:
         except Exception as error:
             log.exception("unexpected error while handling a request", request=self._request_line)
             await self._fail(Internal(f"{self._request_line} has failed: {type(error).__name__}"))
-        return self._reply.keeps_alive and await self._discard_body()
+        return self._reply.keep_alive and await self._discard_body()
 
     async def _respond(self, head: h11.Request) -> Response:
         received_at, headers = SYSTEM_CLOCK.now(), _headers(head)
         method = head.method.decode()
         self._reply.configure(method, is_http_1_0=head.http_version < b"1.1", connection=headers.get("connection", ""))
         target = read_target(head.target.decode(), self._node.newest_version)
-        if target.moved_to:
-            return Buffered(301, headers={"Location": target.moved_to})
+        if target.redirect_to:
+            return Buffered(301, headers={"Location": target.redirect_to})
         self._request_line = f"{method} {target.path[:200]}"
         log.debug("received request", request=self._request_line)
         if method == "OPTIONS":
@@ -126,7 +126,7 @@ class _Exchange:
     async def _fail(self, error: SwarmError) -> None:
         if self._reply.has_begun:
             log.info("response aborted", request=self._request_line, reason=error.message)
-            self._reply.keeps_alive = False
+            self._reply.keep_alive = False
         else:
             status = status_of(error, precondition=self._precondition)
             await self._reply.send(json_response({"message": message_of(error)}, status))

@@ -29,13 +29,13 @@ class ResponseWriter:
         self._head_only = False
         self._is_http_1_0 = False
         self.has_begun = False
-        self.keeps_alive = False
+        self.keep_alive = False
 
     def configure(self, method: str, *, is_http_1_0: bool, connection: str) -> None:
         """Apply what the request implies for its response. HTTP/1.0 has no chunked encoding."""
         self._head_only = method == "HEAD"
         self._is_http_1_0 = is_http_1_0
-        self.keeps_alive = not is_http_1_0 and "close" not in connection.lower()
+        self.keep_alive = not is_http_1_0 and "close" not in connection.lower()
 
     async def send(self, response: Buffered) -> None:
         length = {} if response.status in _WITHOUT_BODY else {"Content-Length": str(len(response.body))}
@@ -48,7 +48,7 @@ class ResponseWriter:
             await run_alongside(self._chunks(response), *watchers, *response.feeders)
 
     async def hijack(self, response: Hijacked) -> None:
-        self.keeps_alive, self.has_begun = False, True
+        self.keep_alive, self.has_begun = False, True
         headers = {"Content-Type": response.content_type} if response.content_type else {}
         if response.upgrade:
             headers |= {"Connection": "Upgrade", "Upgrade": response.upgrade}
@@ -106,11 +106,11 @@ class ResponseWriter:
                 interim = b"HTTP/1.1 100 Continue\r\n\r\n"
             else:
                 # It is unknown whether the client will still send that body.
-                self.keeps_alive = False
+                self.keep_alive = False
         if incoming.failure is not None or status == 413:
-            self.keeps_alive = False
+            self.keep_alive = False
         type_header = {"Content-Type": content_type} if content_type else {}
-        close_header = {} if self.keeps_alive else {"Connection": "close"}
+        close_header = {} if self.keep_alive else {"Connection": "close"}
         # Python 3.13 renamed 413; dockerd uses the earlier name.
         phrase = "Request Entity Too Large" if status == 413 else HTTPStatus(status).phrase
         all_headers = {**self._default_headers, **type_header, **headers, **close_header}

@@ -30,7 +30,7 @@ class Buffered:
 class OnDisconnect(enum.Enum):
     """What happens to a streamed response when its client disconnects."""
 
-    NOTICE = "the stream ends at its next chunk; a client that has only half-closed gets all of it"
+    END_AT_NEXT_WRITE = "the stream ends at its next chunk; a client that has only half-closed gets all of it"
     CANCEL = "the stream is cancelled immediately, since it may be idle forever"
     FINISH = "the stream runs to its end, so that the requested operation completes"
 
@@ -49,7 +49,7 @@ class Streamed:
     chunks: AsyncGenerator[bytes, None]
     content_type: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
-    on_disconnect: OnDisconnect = OnDisconnect.NOTICE
+    on_disconnect: OnDisconnect = OnDisconnect.END_AT_NEXT_WRITE
     format_error: Callable[[str], bytes] | None = None
     feeders: tuple[Callable[[], Coroutine[Any, Any, None]], ...] = ()
 
@@ -111,5 +111,5 @@ def log_response(chunks: AsyncGenerator[bytes, None], version: tuple[int, int], 
         return line if tty else frame(FAILURE, line)
 
     content_type = stream_type(version, tty=tty) if version >= (1, 42) else ""
-    on_disconnect = OnDisconnect.CANCEL if follow else OnDisconnect.NOTICE
+    on_disconnect = OnDisconnect.CANCEL if follow else OnDisconnect.END_AT_NEXT_WRITE
     return Streamed(chunks, content_type, on_disconnect=on_disconnect, format_error=error_line)

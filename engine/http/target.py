@@ -17,12 +17,12 @@ _ABSOLUTE = re.compile(r"[a-z+]{1,16}://[^/]*")
 
 @dataclass(frozen=True)
 class Target:
-    """A parsed request target. `moved_to` is the redirect location if the path contains `//` or `..`."""
+    """A parsed request target. `redirect_to` is the redirect location if the path contains `//` or `..`."""
 
     version: tuple[int, int]
     path: str
     query: dict[str, list[str]]
-    moved_to: str = ""
+    redirect_to: str = ""
 
 
 def read_target(target: str, newest: tuple[int, int]) -> Target:
@@ -33,7 +33,7 @@ def read_target(target: str, newest: tuple[int, int]) -> Target:
     path = unquote(raw_path)
     clean = posixpath.normpath("/" + path.lstrip("/"))
     if path not in (clean, clean.rstrip("/") + "/"):
-        return Target(newest, clean, {}, moved_to=quote(clean, safe="/:@") + separator + query)
+        return Target(newest, clean, {}, redirect_to=quote(clean, safe="/:@") + separator + query)
     version = newest
     if versioned := _VERSIONED.match(clean):
         version, clean = (int(versioned[1]), int(versioned[2] or 0)), clean[versioned.end() :]

@@ -157,7 +157,7 @@ class TlsAcceptor:
         units = _subject(certificate, "organizationalUnitName")
         der, serial = wire.certificate_der(), certificate["serialNumber"]
         if USER_OU in units:
-            wire.user_certificate = UserCertificate(der, _host_and_port(peer), is_of_cluster=self._trusts_cluster)
+            wire.user_certificate = UserCertificate(der, _host_and_port(peer), is_cluster_issued=self._trusts_cluster)
         elif not is_root_certificate(units, trusts_cluster=self._trusts_cluster):
             reason = f"the certificate's OU is neither {CLIENT_UNIT} nor {USER_OU}"
             log.warning("TLS client rejected", peer=peer, reason=reason)

@@ -22,7 +22,7 @@ class UserCertificate(NamedTuple):
 
     der: bytes
     peer: str
-    is_of_cluster: bool
+    is_cluster_issued: bool
     """False if it was verified against the administrator's `client-ca`."""
 
 

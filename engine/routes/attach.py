@@ -84,7 +84,7 @@ async def _prepare_attach(
         require_readable_log(container)
     await request.body()
     input_options = InputOptions(
-        is_read=stdin and config.open_stdin,
+        forwards_stdin=stdin and config.open_stdin,
         keys=keys if config.tty else b"",
         stdin_stays_open=config.tty or not config.stdin_once,
     )
@@ -92,7 +92,7 @@ async def _prepare_attach(
     if request.flag("stream"):
         if not config.restartable:
             require_running(container)
-        attach_config = pb.AttachConfig(container=container.id, stdin=input_options.is_read)
+        attach_config = pb.AttachConfig(container=container.id, stdin=input_options.forwards_stdin)
         call = ProcessCall(node.runtime.AttachContainer, pb.ExecInput(attach=attach_config))
         since = (await call.first()).attached or SYSTEM_CLOCK.now()
 
@@ -105,7 +105,7 @@ async def _prepare_attach(
                     await client.write(log_bytes(record, client.streams, framed=client.framed))
             if call is not None:
                 relay = Relay(call, client, input_options)
-                await relay.until_either_ends()
+                await relay.run_until_exit_or_detach()
                 if relay.detach_keys_typed and config.restartable:
                     await emit_event(node, container, "detach")
         finally:

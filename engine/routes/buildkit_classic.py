@@ -52,7 +52,7 @@ async def build(request: Request) -> Response:
     async def run_job() -> None:
         try:
             with request.node.buildkit.builds.registered(solve_request.Ref, job):
-                await run_alongside(solve(), job.fail_when_over)
+                await run_alongside(solve(), job.raise_when_ended)
         except (SolveFailed, SwarmError) as error:
             failures.append(str(error))
         finally:

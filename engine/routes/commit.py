@@ -88,4 +88,4 @@ def import_image(request: Request) -> Response:
             imported = await request.node.builder.ImportImage(inputs(), timeout=FOREVER_SECONDS)
         yield {"status": imported.image_id}
 
-    return progress(lines(), on_disconnect=OnDisconnect.NOTICE)
+    return progress(lines(), on_disconnect=OnDisconnect.END_AT_NEXT_WRITE)

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from pyswarm.common.clients.container_lookup import resolve_bounds
+from pyswarm.common.clients.container_lookup import resolve_before_and_since
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api import container_list
 from pyswarm.common.docker_api.container_body.create import parse_create_request
@@ -66,7 +66,9 @@ async def create(request: Request) -> Response:
 async def list_containers(request: Request) -> Response:
     filters = request.filters(*container_list.FILTERS)
     bounds = {key: (request.text(key),) for key in ("before", "since") if request.text(key)}
-    filters = await resolve_bounds(Filters({**filters.given, **bounds}), partial(find_container_id, request.node))
+    filters = await resolve_before_and_since(
+        Filters({**filters.by_key, **bounds}), partial(find_container_id, request.node)
+    )
     limit, with_sizes = max(request.integer("limit") or 0, 0), request.flag("size")
     containers, images = await list_containers_and_images(request.node, with_sizes=with_sizes)
     include_all = request.flag("all") or limit > 0

@@ -81,9 +81,11 @@ async def start(request: Request) -> Response:
             # The connection's task keeps running, to record the exit code.
             wire.close()
             no_output = ClientStream(wire, (), framed=False)
-            await _follow(instance, Relay(instance.call, no_output, InputOptions(is_read=False)))
+            await _follow(instance, Relay(instance.call, no_output, InputOptions(forwards_stdin=False)))
         else:
-            options = InputOptions(is_read=instance.config.stdin, keys=instance.keys if instance.config.tty else b"")
+            options = InputOptions(
+                forwards_stdin=instance.config.stdin, keys=instance.keys if instance.config.tty else b""
+            )
             await _follow(instance, Relay(instance.call, client, options))
 
     if detach:
@@ -182,7 +184,7 @@ async def _follow(instance: Exec, relay: Relay) -> None:
     """Relay the process's streams, and record its exit code before sending EOF: the client asks for it next."""
     assert instance.call is not None
     try:
-        await relay.until_the_process_ends()
+        await relay.run_until_exit()
     finally:
         instance.call.close()
         instance.call = None

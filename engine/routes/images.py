@@ -31,7 +31,7 @@ routes = Routes()
 async def list_images(request: Request) -> Response:
     filters = request.filters(*image_list.FILTERS)
     if request.text("filter") and request.version < (1, 41):
-        filters = filters.adding("reference", request.text("filter"))
+        filters = filters.with_value("reference", request.text("filter"))
     matching = image_list.filter_images(await all_images(request.node), filters, SYSTEM_CLOCK.now())
     is_shared = request.flag("shared-size") and request.version >= (1, 42)
     return json_response([summary_json(image, request.version, is_shared=is_shared) for image in matching])

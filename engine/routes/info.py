@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.info import Json, Machine, info_json
-from pyswarm.common.node.settings_file import settings_in_force
+from pyswarm.common.node.settings_file import effective_settings
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS, settings_of
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, json_response
@@ -36,7 +36,7 @@ async def _node_info(node: Node) -> tuple[Json, list[str]]:
         node.runtime.ListContainers(pb.ListContainersRequest()),
         node.runtime.ListImages(pb.ListImagesRequest()),
     )
-    effective = settings_in_force(node.paths)
+    effective = effective_settings(node.paths)
     result = info_json(
         _machine(node.paths), runtime, containers.containers, settings_of(effective.settings),
         images=len(images.images), now=SYSTEM_CLOCK.now(), newest=node.newest_version,
@@ -65,7 +65,7 @@ def _machine(paths: NodePaths) -> Machine:
         architecture=system.machine,
         os_release=os_release,
         root=str(paths.data_root),
-        forwards=_read("/proc/sys/net/ipv4/ip_forward") == "1",
+        has_ip_forwarding=_read("/proc/sys/net/ipv4/ip_forward") == "1",
     )
 
 

@@ -35,7 +35,7 @@ async def logs(request: Request) -> Response:
     require_readable_log(container)
     tty, timestamps, details = container.config.tty, request.flag("timestamps"), request.flag("details")
     # As in Docker, a value that is not a number means all lines.
-    tail = whole_number(request.text("tail"), most=1 << 62)
+    tail = whole_number(request.text("tail"), maximum=1 << 62)
     rpc_request = pb.ReadLogsRequest(
         id=container.id, follow=request.flag("follow") and is_up(container),
         tail=-1 if tail is None else tail, since=request.timestamp("since"), until=request.timestamp("until"),

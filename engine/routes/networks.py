@@ -57,13 +57,13 @@ async def inspect(request: Request) -> Response:
 
 @routes.on("POST", "/networks/create", precondition=403)
 async def create(request: Request) -> Response:
-    node, (spec, is_of_cluster) = request.node, new_network(await request.json(typed=True))
+    node, (spec, is_swarm_scoped) = request.node, new_network(await request.json(typed=True))
     if spec.name in docker_networks.PREDEFINED:
         raise HttpError(
             403, f"{spec.name} is a pre-defined network and cannot be created", remedy="Choose another name."
         )
     rpc_request = pb.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec))
-    if is_of_cluster:
+    if is_swarm_scoped:
         node.require_manager()
         conflict = AlreadyExists(f"network with name {spec.name} already exists", remedy="Choose another name.")
         if any(net.spec.name.casefold() == spec.name.casefold() for net in (await local_networks(node))[0]):

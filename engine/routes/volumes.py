@@ -112,7 +112,7 @@ async def prune(request: Request) -> Response:
     if request.version >= (1, 42):
         filters = request.filters(*VOLUME_FILTERS)
     else:
-        filters = request.filters("label", "label!").adding("all", "true")
+        filters = request.filters("label", "label!").with_value("all", "true")
     service_data = read_kept_volumes(node.paths.kept_volumes_file)
     matching = select_volumes(await _volumes(node), filters, service_data=service_data, now=SYSTEM_CLOCK.now()).removed
     usage = pb.DiskUsage()

@@ -20,7 +20,7 @@ LAST_INPUT_SECONDS: Final = 0.2
 class InputOptions:
     """How to treat a client's input. Typing `keys` detaches the client. With `stdin_stays_open`, so does EOF."""
 
-    is_read: bool
+    forwards_stdin: bool
     keys: bytes = b""
     stdin_stays_open: bool = False
 
@@ -34,11 +34,11 @@ class Relay:
         self.outcome: pb.ExecEnd | None = None
         self.detach_keys_typed = False
 
-    async def until_either_ends(self) -> None:
+    async def run_until_exit_or_detach(self) -> None:
         """Raises SwarmError."""
         await run_alongside(self._detached.wait(), self._pump_output, self._pump_input)
 
-    async def until_the_process_ends(self) -> None:
+    async def run_until_exit(self) -> None:
         """Output after the client has detached is discarded. Raises SwarmError."""
         await run_alongside(self._pump_output(), self._pump_input, self._close_after_detach)
 
@@ -59,16 +59,16 @@ class Relay:
         keys = DetachKeys(options.keys) if options.keys else None
         try:
             while not self.detach_keys_typed and (data := await self._client.read()):
-                if options.is_read:
+                if options.forwards_stdin:
                     data, self.detach_keys_typed = keys.feed(data) if keys else (data, False)
                     await self._call.send(pb.ExecInput(data=data))
         except ClientDisconnected:
             self._detached.set()
-        if options.is_read and not self.detach_keys_typed:
+        if options.forwards_stdin and not self.detach_keys_typed:
             await self._call.send(pb.ExecInput(close=True))
-        if not (options.is_read and (self.detach_keys_typed or options.stdin_stays_open)):
+        if not (options.forwards_stdin and (self.detach_keys_typed or options.stdin_stays_open)):
             await self._client.until_disconnected()
-        if options.is_read:
+        if options.forwards_stdin:
             await asyncio.sleep(LAST_INPUT_SECONDS)
         self._detached.set()
 

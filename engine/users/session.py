@@ -59,7 +59,7 @@ async def serve_user(wire: Wire, certificate: UserCertificate, router: Router, r
 
 async def _manager_channel(root: Node, certificate: UserCertificate) -> grpc.aio.Channel:
     """Return a channel to this node's manager that acts as the user. Raises PermissionDenied."""
-    if not certificate.is_of_cluster:
+    if not certificate.is_cluster_issued:
         raise PermissionDenied(
             "this node's Docker API does not accept users, because `client-ca` is set in its config.toml",
             remedy="Connect to a manager without that setting.",

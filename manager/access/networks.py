@@ -41,7 +41,7 @@ def _findings(rights: Rights, snapshot: Snapshot, spec: NetworkSpec) -> Iterator
             yield field, f"the option {name} needs an admin", "Remove the option: it has no effect."
     if rights.scope is not None and spec.config_from:
         base = snapshot.named(Network, spec.config_from) or snapshot.find(Network, spec.config_from)
-        if base is None or not rights.shows(base):
+        if base is None or not rights.can_see(base):
             yield "config_from", f"network {spec.config_from} was not found in your stacks", "Leave it out."
     for config in spec.subnets:
         subnet = parse_subnet(config.subnet)

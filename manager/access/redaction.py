@@ -11,7 +11,7 @@ from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.state_reasons import naming_phrases
+from pyswarm.common.rules.state_reasons import object_name_pattern
 from pyswarm.common.specs.differences import hide_values
 from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.common.specs.volume_options import LOCAL, is_cluster_mount
@@ -63,7 +63,7 @@ def redact(subject: Stored, role: UserRole, scope: Scope | None) -> Stored:
 
 def mask(text: str, scope: Scope) -> str:
     """Hide the names that are outside the scope in a stored status message or an agent's error."""
-    return _mask_matches(text, scope, naming_phrases())
+    return _mask_matches(text, scope, object_name_pattern())
 
 
 def mask_error(error: SwarmError, scope: Scope) -> None:
@@ -78,7 +78,7 @@ def mask_error(error: SwarmError, scope: Scope) -> None:
 
 def _mask_matches(text: str, scope: Scope, *fallback: re.Pattern[str]) -> str:
     def masked(match: re.Match[str]) -> str:
-        names = dict.fromkeys(name if is_shown(name, scope) else HIDDEN for name in match["names"].split(", "))
+        names = dict.fromkeys(name if is_visible(name, scope) else HIDDEN for name in match["names"].split(", "))
         return match[0].removesuffix(match["names"]) + ", ".join(names)
 
     for code in _QUOTED_CODES if text else ():
@@ -100,7 +100,7 @@ def _mask_owner(text: str, sentence: str, masked: Callable[[re.Match[str]], str]
     return _NAME.sub(masked_if_owner, text) if before in text and after in text else text
 
 
-def is_shown(name: str, scope: Scope) -> bool:
+def is_visible(name: str, scope: Scope) -> bool:
     return scope.has_name(name) or scope.has_stack(name) or scope.shares_network(name)
 
 
@@ -191,7 +191,7 @@ def _masked_state(reason: StateReason | None, text: str, scope: Scope) -> tuple[
     if reason is None or not reason.is_known:
         return None, mask(text, scope)
     args = {name: mask(value, scope) for name, value in reason.args.items()}  # some quote other messages
-    if OWNER_ARGUMENT in args and not is_shown(args[OWNER_ARGUMENT], scope):
+    if OWNER_ARGUMENT in args and not is_visible(args[OWNER_ARGUMENT], scope):
         hidden = replace(reason, args={**args, OWNER_ARGUMENT: HIDDEN})
         return hidden, str(hidden)
     return replace(reason, args=args), mask(text, scope)

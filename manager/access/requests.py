@@ -34,9 +34,9 @@ def _refusals(
     rights: Rights, snapshot: Snapshot, spec: Spec, plan_check: PlanCheck, rules: ServiceRules
 ) -> Iterator[Refusal]:
     requested, existing = _requested_and_existing(snapshot, spec)
-    visible = existing if existing is not None and rights.shows(existing) else None
+    visible = existing if existing is not None and rights.can_see(existing) else None
     if visible is None:
-        refusals = list(plan_check.of_membership(None, requested))
+        refusals = list(plan_check.membership_refusals(None, requested))
         yield from refusals
         if existing is not None and not refusals:
             message = "this name is taken outside your stacks"

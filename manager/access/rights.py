@@ -29,9 +29,9 @@ class Rights(Struct, frozen=True):
     def is_admin(self) -> bool:
         return self.role is UserRole.ADMIN
 
-    def shows(self, subject: Labelled) -> bool:
+    def can_see(self, subject: Labelled) -> bool:
         """Whether the object is visible to this caller."""
-        return self.scope is None or self.scope.shows(subject)
+        return self.scope is None or self.scope.can_see(subject)
 
     def has_stack(self, stack: str) -> bool:
         return self.scope is None or self.scope.has_stack(stack)
@@ -49,7 +49,7 @@ class Rights(Struct, frozen=True):
     @contextmanager
     def masking_errors(self) -> Iterator[None]:
         """Hide other stacks' names in the messages that are composed in the block. Planning sees all stacks."""
-        token = name_filter.set(None if self.scope is None else partial(redaction.is_shown, scope=self.scope))
+        token = name_filter.set(None if self.scope is None else partial(redaction.is_visible, scope=self.scope))
         try:
             yield
         except SwarmError as error:

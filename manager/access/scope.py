@@ -73,7 +73,7 @@ class Scope(Struct, frozen=True):
     def owns(self, subject: Labelled) -> bool:
         return self.has_stack(stack_of(subject))
 
-    def shows(self, subject: Labelled) -> bool:
+    def can_see(self, subject: Labelled) -> bool:
         return self.owns(subject) or (isinstance(subject, Network) and self.shares_network(subject.spec.name))
 
     def collides_with(self, stack: str) -> bool:

@@ -53,7 +53,7 @@ class ServiceRules:
         self._dependents = Dependents(snapshot)
         self._volumes = VolumeRules(rights.scope, snapshot, self._dependents, self._is_restricted)
 
-    def of_write(self, old: Service | None, new: Service) -> Iterator[Refusal]:
+    def write_refusals(self, old: Service | None, new: Service) -> Iterator[Refusal]:
         """Yield the refusals for creating a service, or for changing one that is visible to the operator."""
         if new.as_sent != storable_as_sent(self._rights, new.as_sent) and new.as_sent != (old and old.as_sent):
             yield Refusal("service", new.spec.name, "as_sent", "storing request fields needs an admin", "Leave it out.")
@@ -61,13 +61,13 @@ class ServiceRules:
             yield from self._rollback_refusals(new)
             if _only_scales_or_restarts(old, new):
                 return
-            if refusals := list(self.of_touching(old)):
+            if refusals := list(self.change_refusals(old)):
                 yield from refusals
                 return
         yield from self.restrictions(new.spec, new.ports)
-        yield from self._volumes.of_new_mounts(old, new.spec)
+        yield from self._volumes.new_mount_refusals(old, new.spec)
 
-    def of_touching(self, service: Service) -> Iterator[Refusal]:
+    def change_refusals(self, service: Service) -> Iterator[Refusal]:
         """Yield a refusal if the service is restricted."""
         if service.id not in self._restrictions_by_id:
             self._restrictions_by_id[service.id] = self._first_restriction(service)
@@ -75,7 +75,7 @@ class ServiceRules:
             message = f"only an admin may change or remove this service, because {cause.message}"
             yield cause._replace(message=message.removesuffix(" and needs an admin"), remedy=_RESTRICTED_REMEDY)
 
-    def of_payload(self, payload: Payload) -> Iterator[Refusal]:
+    def payload_refusals(self, payload: Payload) -> Iterator[Refusal]:
         """Yield a refusal if any version of this secret or config is used by an object that the operator may not
         change.
 
@@ -118,7 +118,7 @@ class ServiceRules:
         if spec is None:
             return not isinstance(holder, Stack)
         if isinstance(holder, Service) and dependent.need is Need.NOW:
-            return any(self.of_touching(holder))
+            return any(self.change_refusals(holder))
         # `Dependents` keeps its specs alive, so their `id` identifies them.
         if id(spec) not in self._restricted_specs:
             self._restricted_specs[id(spec)] = bool(self.restrictions(spec))
@@ -183,7 +183,7 @@ class ServiceRules:
         if name in BUILT_IN or reference == PROXY_NETWORK or reference.network_id in self._created_ids:
             return True
         network = find_network(self._snapshot, reference.network_id, name)
-        return scope.shows(network) if network is not None else scope.has_name(name) or scope.shares_network(name)
+        return scope.can_see(network) if network is not None else scope.has_name(name) or scope.shares_network(name)
 
     @cached_property
     def _other_node_ports(self) -> set[tuple[int, str]]:

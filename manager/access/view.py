@@ -59,9 +59,9 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from (scale for scale in snapshot.all(Scale) if scale.id in service_ids)
     yield from revisions
     yield from tasks.values()
-    yield from filter(scope.shows, snapshot.secrets())
-    yield from filter(scope.shows, snapshot.configs())
-    yield from filter(scope.shows, snapshot.all(Network))
+    yield from filter(scope.can_see, snapshot.secrets())
+    yield from filter(scope.can_see, snapshot.configs())
+    yield from filter(scope.can_see, snapshot.all(Network))
     yield from (stack for stack in snapshot.stacks() if scope.has_stack(stack.id))
     yield from (home for home in snapshot.all(VolumeHome) if scope.has_service(snapshot, home.id.rpartition(".")[0]))
     yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_volume(snapshot, volume.name))
@@ -100,7 +100,7 @@ class EventFilter:
 
     def _without_history(self, event: Event) -> Event:
         """Drop the old state of an object that was just moved into the scope, since that belonged to another stack."""
-        is_moved = isinstance(event.old, Service | Secret | Config) and not self._scope.shows(event.old)
+        is_moved = isinstance(event.old, Service | Secret | Config) and not self._scope.can_see(event.old)
         return replace(event, old=None) if is_moved else event
 
     def _shows(self, subject: Object | None, snapshot: Snapshot) -> bool:
@@ -108,7 +108,7 @@ class EventFilter:
             case Node():
                 return True
             case Service() | Secret() | Config() | Network():
-                return self._scope.shows(subject)
+                return self._scope.can_see(subject)
             case Stack():
                 return self._scope.has_stack(subject.id)
             case ManagedVolume():

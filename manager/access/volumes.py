@@ -47,7 +47,7 @@ class VolumeRules:
         self._is_restricted = is_restricted
         self._mount_refusal = cache(self._find_mount_refusal)
 
-    def of_new_mounts(self, old: Service | None, spec: ServiceSpec) -> Iterator[Refusal]:
+    def new_mount_refusals(self, old: Service | None, spec: ServiceSpec) -> Iterator[Refusal]:
         """Yield the refusals for the mounts that `spec` adds to a service."""
         mounted: defaultdict[str, list[VolumeUse]] = defaultdict(list)
         for volume in volumes_used(old.spec) if old is not None else ():

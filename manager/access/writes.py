@@ -80,10 +80,10 @@ class PlanCheck:
     def _by_kind(self, kind: str, old: Object | None, new: Object | None) -> Iterator[Refusal]:
         match old, new:
             case (Service() | None) as before, Service() as after:
-                yield from self.of_membership(before, after)
-                yield from self._services.of_write(before, after)
+                yield from self.membership_refusals(before, after)
+                yield from self._services.write_refusals(before, after)
             case Service() as before, None:
-                yield from self._services.of_touching(before)
+                yield from self._services.change_refusals(before)
             case None, Revision() as after if self._is_revision_of_written_service(after):
                 pass
             case ((Scale() | None), Scale() as after) if self._is_scale_of_written_service(after):
@@ -93,12 +93,12 @@ class PlanCheck:
             case Task() as before, Task() as after if replace(after, move=before.move) == before:
                 yield from self._of_moved_task(after)
             case (Secret() | Config() | None) as before, (Secret() | Config()) as after:
-                yield from self.of_membership(before, after)
+                yield from self.membership_refusals(before, after)
                 yield from self._of_payloads(before, after)
             case (Secret() | Config()) as before, None:
                 yield from self._of_payloads(before)
             case None, Network() as after:
-                yield from self.of_membership(None, after)
+                yield from self.membership_refusals(None, after)
                 yield from network_refusals(self._rights, self._snapshot, after.spec)
             case Network() as before, Network() as after if replace(after, is_going=before.is_going) == before:
                 pass
@@ -121,7 +121,7 @@ class PlanCheck:
             case _:
                 yield Refusal("", "", "", f"this change to a {kind} needs an admin", _ASK_ADMIN)
 
-    def of_membership(self, old: Labelled | None, new: Labelled) -> Iterator[Refusal]:
+    def membership_refusals(self, old: Labelled | None, new: Labelled) -> Iterator[Refusal]:
         """Yield the refusals for an object's name and stack label."""
         scope, stack, kind, name = self._rights.scope, stack_of(new), KIND_OF[type(new)].name, new.spec.name
         base = new.spec.labels.get(VERSION_OF_LABEL, "") if isinstance(new, Secret | Config) else ""
@@ -149,7 +149,7 @@ class PlanCheck:
     def _of_payloads(self, *payloads: Payload | None) -> Iterator[Refusal]:
         for payload in payloads:
             if payload is not None:
-                yield from self._services.of_payload(payload)
+                yield from self._services.payload_refusals(payload)
 
     def _of_recorded_networks(self, old: Stack | None, new: Stack) -> Iterator[Refusal]:
         """Check a stack's recorded specs for existing networks, which a deploy does not apply.
@@ -165,10 +165,10 @@ class PlanCheck:
 
     def _of_moved_task(self, task: Task) -> Iterator[Refusal]:
         service = self._snapshot.service(task.service_id)
-        if service is None or not self._rights.shows(service):
+        if service is None or not self._rights.can_see(service):
             yield Refusal("", "", "", "this would move a task outside your stacks", _ASK_ADMIN)
         else:
-            yield from self._services.of_touching(service)
+            yield from self._services.change_refusals(service)
 
     def _of_node(self, old: Node, new: Node) -> Iterator[Refusal]:
         name = old.description.hostname or old.id

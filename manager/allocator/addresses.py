@@ -14,7 +14,7 @@ from typing import Final
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.manager.allocator.hosts import address_to_int, hosts_of, int_to_address, no_address_reason
 from pyswarm.manager.allocator.network_usage import tasks_on
-from pyswarm.manager.store.kinds import KIND_NAMED, addresses_held
+from pyswarm.manager.store.kinds import KINDS_BY_NAME, addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
@@ -177,7 +177,7 @@ class AddressTable:
 
     def other_changed(self, event: Event) -> None:
         """Apply a change of a network, a service or an attachment."""
-        claims = KIND_NAMED[event.kind].claims
+        claims = KINDS_BY_NAME[event.kind].claims
         if not self._pools or claims is None:
             return
         if not isinstance(event.object, Network):

@@ -14,7 +14,7 @@ from pyswarm.proto.model.reasons import ReasonCode, StateReason
 
 NETWORK_CACHE_SIZE: Final = 8_192
 
-UPPER_TRIES: Final = 8
+UPPER_HALF_ATTEMPTS: Final = 8
 """How many addresses `address_for` tries in the upper half of a subnet first. Tasks use the lower end."""
 
 NETWORK_FULL_REMEDY: Final = (
@@ -64,7 +64,7 @@ def address_for(snapshot: Snapshot, network: Network, name: str) -> str:
     """
     span, reserved = hosts_of(network)
     seed = crc32(name.casefold().encode())
-    for number in chain(islice(_scattered(span[len(span) // 2 :], seed), UPPER_TRIES), _scattered(span, seed)):
+    for number in chain(islice(_scattered(span[len(span) // 2 :], seed), UPPER_HALF_ATTEMPTS), _scattered(span, seed)):
         if number not in reserved and not snapshot.holder_of(address := int_to_address(number)):
             return address
     return ""

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from pyswarm.common.values.ports import is_chosen_by_node
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.routes.ownership import is_managed
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.kinds import INGRESS
@@ -39,7 +39,7 @@ def check_ports(snapshot: Snapshot, spec: ServiceSpec, service_id: str) -> None:
         holders = snapshot.found_by(Service, "port", conflict_key)
         if holder := next((s for s in holders if s.id != service_id and not is_managed(s.spec)), None):
             raise AlreadyExists(
-                f"port {number} is already published by service {shown(holder.spec.name)}",
+                f"port {number} is already published by service {mask_names(holder.spec.name)}",
                 remedy="Publish another port, or remove it from that service.",
             )
 

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.common.values.subnets import AnySubnet, parse_subnet
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, ResourceExhausted
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_SUBNET_SIZE, NetworkSpec, Subnet
@@ -89,7 +89,7 @@ class SubnetAllocator:
         for config in spec.subnets:
             span = _span(parse_subnet(config.subnet), f"{config.subnet} of network {{network}}", spec.name)
             if (other := self._taken.overlapping(span)) is not None:
-                owner = other.description.replace("{network}", shown(other.network))
+                owner = other.description.replace("{network}", mask_names(other.network))
                 raise AlreadyExists(
                     f"network {spec.name}: subnet {config.subnet} overlaps {owner}",
                     remedy="Specify another subnet, or omit it to have a free one allocated.",

@@ -211,7 +211,7 @@ class LogBroker:
                 self._request_logs(snapshot, subscription, tasks)
                 async for commit in commits:
                     snapshot = commit.snapshot
-                    if any(s is None or not rights.shows(s) for s in map(snapshot.service, service_ids)):
+                    if any(s is None or not rights.can_see(s) for s in map(snapshot.service, service_ids)):
                         return
                     tasks = _assigned(e.object for e in commit.events if e.action != "delete")
                     self._request_logs(snapshot, subscription, tasks)

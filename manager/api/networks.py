@@ -85,9 +85,9 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
 
     async def RemoveNetwork(self, request: pb.RemoveNetworkRequest, context: Any) -> pb.RemoveNetworkResponse:
         _refuse_built_in(request.id, "removed")
-        is_shown = caller_rights().shows
+        is_visible = caller_rights().can_see
         await self._write(
-            lambda snapshot: (remove_network(snapshot, one_network(snapshot, request.id, is_shown)), None)
+            lambda snapshot: (remove_network(snapshot, one_network(snapshot, request.id, is_visible)), None)
         )
         return pb.RemoveNetworkResponse()
 

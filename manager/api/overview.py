@@ -81,7 +81,7 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
 
     async def GetRestriction(self, request: pb.GetRestrictionRequest, context: Any) -> pb.GetRestrictionResponse:
         snapshot, rights = await self._read(), caller_rights()
-        service = one_service(snapshot, request.service_id, rights.shows)
+        service = one_service(snapshot, request.service_id, rights.can_see)
         return pb.GetRestrictionResponse(reason="" if rights.is_admin else _restriction(snapshot, rights, service))
 
     async def _read(self) -> Snapshot:
@@ -102,5 +102,5 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
 def _restriction(snapshot: Snapshot, rights: Rights, service: Service) -> str:
     from pyswarm.manager.access.services import ServiceRules
 
-    refusal = next(ServiceRules(rights, snapshot).of_touching(service), None)
+    refusal = next(ServiceRules(rights, snapshot).change_refusals(service), None)
     return "" if refusal is None else refusal.message

@@ -66,7 +66,7 @@ class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
             self._local_report(), asyncio.gather(*(self._report_of(member) for member in others))
         )
         reports = [local_report, *(answer for answer in answers if isinstance(answer, MemberReport))]
-        status = group_status(members, reports, asked=local_member)
+        status = group_status(members, reports, collector=local_member)
         failures = zip(others, answers, strict=True)
         return pb.RaftStatusResponse(
             group=to_message(status, pb.RaftGroupStatus),

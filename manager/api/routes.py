@@ -62,7 +62,7 @@ def _route_list(snapshot: Snapshot, rights: Rights, now: float) -> pb.ListRoutes
     from pyswarm.manager.routes.certificates.status import certificate_status
     from pyswarm.manager.routes.status import proxy_problem
 
-    routes = with_shared_certificates(snapshot, [r for r in all_routes(snapshot) if rights.shows(r.service)])
+    routes = with_shared_certificates(snapshot, [r for r in all_routes(snapshot) if rights.can_see(r.service)])
     with rights.masking_errors():
         response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot)) if routes else "")
     problems: dict[tuple[str, int], str] = {}

@@ -1,6 +1,6 @@
 """Look up objects by user input: an id, a name, a hostname or a unique id prefix (pure).
 
-Reads pass a snapshot of only what the caller may see. Writes need the whole snapshot, and pass `is_shown`.
+Reads pass a snapshot of only what the caller may see. Writes need the whole snapshot, and pass `is_visible`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -27,12 +27,12 @@ def _always(_: object) -> bool:
     return True
 
 
-def one_service(snapshot: Snapshot, reference: str, is_shown: Callable[[Service], bool] = _always) -> Service:
+def one_service(snapshot: Snapshot, reference: str, is_visible: Callable[[Service], bool] = _always) -> Service:
     """Return the service with this id, name or unique id prefix. Raises NotFound, InvalidArgument when ambiguous."""
     service = snapshot.service(reference) or snapshot.service_by_name(reference)
-    if service is not None and is_shown(service):
+    if service is not None and is_visible(service):
         return service
-    return _by_prefix(filter(is_shown, snapshot.services()), "service", reference)
+    return _by_prefix(filter(is_visible, snapshot.services()), "service", reference)
 
 
 def find_services(snapshot: Snapshot, names: Sequence[str]) -> list[Service]:
@@ -101,12 +101,12 @@ def resolve_task(snapshot: Snapshot, reference: str) -> Task | None:
     return snapshot.task(match.id) if match else None
 
 
-def one_secret(snapshot: Snapshot, reference: str, is_shown: Callable[[Secret], bool] = _always) -> Secret:
+def one_secret(snapshot: Snapshot, reference: str, is_visible: Callable[[Secret], bool] = _always) -> Secret:
     """Return the secret with this id, name or unique id prefix. Raises NotFound, InvalidArgument when ambiguous."""
     secret = snapshot.secret(reference) or snapshot.secret_by_name(reference)
-    if secret is not None and is_shown(secret):
+    if secret is not None and is_visible(secret):
         return secret
-    return _by_prefix(filter(is_shown, snapshot.secrets()), "secret", reference)
+    return _by_prefix(filter(is_visible, snapshot.secrets()), "secret", reference)
 
 
 def find_secrets(snapshot: Snapshot, names: Sequence[str]) -> list[Secret]:
@@ -116,12 +116,12 @@ def find_secrets(snapshot: Snapshot, names: Sequence[str]) -> list[Secret]:
     return [one_secret(snapshot, name) for name in names]
 
 
-def one_config(snapshot: Snapshot, reference: str, is_shown: Callable[[Config], bool] = _always) -> Config:
+def one_config(snapshot: Snapshot, reference: str, is_visible: Callable[[Config], bool] = _always) -> Config:
     """Return the config with this id, name or unique id prefix. Raises NotFound, InvalidArgument when ambiguous."""
     config = snapshot.config(reference) or snapshot.config_by_name(reference)
-    if config is not None and is_shown(config):
+    if config is not None and is_visible(config):
         return config
-    return _by_prefix(filter(is_shown, snapshot.configs()), "config", reference)
+    return _by_prefix(filter(is_visible, snapshot.configs()), "config", reference)
 
 
 def find_configs(snapshot: Snapshot, names: Sequence[str]) -> list[Config]:
@@ -131,22 +131,22 @@ def find_configs(snapshot: Snapshot, names: Sequence[str]) -> list[Config]:
     return [one_config(snapshot, name) for name in names]
 
 
-def one_network(snapshot: Snapshot, reference: str, is_shown: Callable[[Network], bool] = _always) -> Network:
+def one_network(snapshot: Snapshot, reference: str, is_visible: Callable[[Network], bool] = _always) -> Network:
     """Return the network with this id, name or unique id prefix, among those visible to the caller.
 
     Raises NotFound, InvalidArgument when ambiguous.
     """
     for network in (snapshot.find(Network, reference), snapshot.named(Network, reference)):
-        if network is not None and not network.is_going and is_shown(network):
+        if network is not None and not network.is_going and is_visible(network):
             return network
-    return _by_prefix(filter(is_shown, present_networks(snapshot)), "network", reference)
+    return _by_prefix(filter(is_visible, present_networks(snapshot)), "network", reference)
 
 
-def find_networks(snapshot: Snapshot, names: Sequence[str], is_shown: Callable[[Network], bool]) -> list[Network]:
+def find_networks(snapshot: Snapshot, names: Sequence[str], is_visible: Callable[[Network], bool]) -> list[Network]:
     """Return the networks named by `names`, in that order; all visible ones, sorted by name, when it is empty."""
     if not names:
-        return sorted(filter(is_shown, present_networks(snapshot)), key=lambda n: (n.spec.name.casefold(), n.id))
-    return [one_network(snapshot, name, is_shown) for name in names]
+        return sorted(filter(is_visible, present_networks(snapshot)), key=lambda n: (n.spec.name.casefold(), n.id))
+    return [one_network(snapshot, name, is_visible) for name in names]
 
 
 def _by_prefix(candidates: Iterable[T], kind: str, reference: str) -> T:

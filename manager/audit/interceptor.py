@@ -15,7 +15,7 @@ from pyswarm.manager.audit.operations import action_of, shorten
 from pyswarm.manager.audit.recorder import Recorder
 
 
-class Sensitive(NamedTuple):
+class SensitiveMethod(NamedTuple):
     """A method that returns secrets. Its call is recorded before the response, unless a write was already recorded."""
 
     action: str = ""
@@ -26,16 +26,16 @@ class Sensitive(NamedTuple):
     """Returns the record's object, given the request."""
 
 
-_WITH_TOKENS: Final = Sensitive("join-token.read", lambda cluster: cluster.root_ca.join_tokens.ByteSize())
+_WITH_TOKENS: Final = SensitiveMethod("join-token.read", lambda cluster: cluster.root_ca.join_tokens.ByteSize())
 
-SENSITIVE_METHODS: Final[Mapping[str, Sensitive]] = {
+SENSITIVE_METHODS: Final[Mapping[str, SensitiveMethod]] = {
     "/pyswarm.v1.Control/GetCluster": _WITH_TOKENS,
     "/pyswarm.v1.Control/UpdateCluster": _WITH_TOKENS,
-    "/pyswarm.v1.Control/GetUnlockKey": Sensitive("unlock-key.read", lambda response: response.key),
-    "/pyswarm.v1.Control/Backup": Sensitive(),
-    "/pyswarm.v1.LocalCA/CertifyAdministrator": Sensitive(),
-    "/pyswarm.v1.LocalCA/CertifyForDockerApi": Sensitive(object_of=lambda request: ",".join(request.hosts)),
-    "/pyswarm.v1.RaftOperations/RotateDataKey": Sensitive(),
+    "/pyswarm.v1.Control/GetUnlockKey": SensitiveMethod("unlock-key.read", lambda response: response.key),
+    "/pyswarm.v1.Control/Backup": SensitiveMethod(),
+    "/pyswarm.v1.LocalCA/CertifyAdministrator": SensitiveMethod(),
+    "/pyswarm.v1.LocalCA/CertifyForDockerApi": SensitiveMethod(object_of=lambda request: ",".join(request.hosts)),
+    "/pyswarm.v1.RaftOperations/RotateDataKey": SensitiveMethod(),
 }
 
 
@@ -51,7 +51,7 @@ class AuditInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         sensitive = SENSITIVE_METHODS.get(call.method)
         return handler if handler is None or sensitive is None else self._recording(handler, call, sensitive)
 
-    def _recording(self, handler: Any, call: Call, sensitive: Sensitive) -> Any:
+    def _recording(self, handler: Any, call: Call, sensitive: SensitiveMethod) -> Any:
         async def record(request: Any) -> None:
             action = sensitive.action or action_of(call.method)
             await self._recorder.record(action, shorten(sensitive.object_of(request)))

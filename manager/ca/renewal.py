@@ -89,7 +89,7 @@ def certified_role(node: Node, requested: Role, *, presented: Role) -> Role:
 # -- certificates that have expired
 
 
-def proven_certificate(root: RootCA, certificate_pem: str, csr_pem: str, signature: bytes) -> x509.Certificate:
+def verify_key_possession(root: RootCA, certificate_pem: str, csr_pem: str, signature: bytes) -> x509.Certificate:
     """Return the node's expired certificate, after verifying that the caller holds its key.
 
     Raises PermissionDenied if this cluster did not issue it, or the request was signed with another key.

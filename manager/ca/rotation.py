@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.rules.agent_features import ROOT_ROTATION
 from pyswarm.common.rules.rotation_waits import can_skip, describe_phase, display_name, is_down, rotation_waits
-from pyswarm.manager.ca.tokens import first_tokens, tokens_for_digest
+from pyswarm.manager.ca.tokens import make_join_tokens, tokens_for_digest
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -79,7 +79,7 @@ def advance(snapshot: Snapshot, *, worker_secret: bytes, manager_secret: bytes) 
         root_ca = replace(
             root_ca,
             digest=root_digest(root_pem),
-            join_tokens=first_tokens(root_pem, worker_secret=worker_secret, manager_secret=manager_secret),
+            join_tokens=make_join_tokens(root_pem, worker_secret=worker_secret, manager_secret=manager_secret),
             rotation=replace(rotation, phase=RotationPhase.RETIRE, key_pem="", external_cas=()),
         )
     else:

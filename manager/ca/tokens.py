@@ -8,7 +8,7 @@ from pyswarm.proto.model.objects import JoinTokens, RootCA
 from pyswarm.proto.model.states import Role
 
 
-def first_tokens(root_pem: str, *, worker_secret: bytes, manager_secret: bytes) -> JoinTokens:
+def make_join_tokens(root_pem: str, *, worker_secret: bytes, manager_secret: bytes) -> JoinTokens:
     return JoinTokens(make_join_token(root_pem, worker_secret), make_join_token(root_pem, manager_secret))
 
 

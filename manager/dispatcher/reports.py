@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.served_ports import LISTENERS_MAX
 from pyswarm.common.values.ports import is_chosen_by_node
-from pyswarm.manager.dispatcher.networks.data_paths import knows_networks
+from pyswarm.manager.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
@@ -53,7 +53,7 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
         assert task is not None
         # The manager sets the start time, and it stays after the task has ended.
         status = replace(_truncated(latest[task_id].status), running_at=task.status.running_at)
-        if status.is_shut and not (status.state is TaskState.RUNNING and knows_networks(snapshot)):
+        if status.is_shut and not (status.state is TaskState.RUNNING and can_store_network_fields(snapshot)):
             status = replace(status, is_shut=False)
         if status.node_condition:
             # A failure is blamed on the node only if the task never ran. Otherwise its restart policy decides.

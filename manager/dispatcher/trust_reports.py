@@ -85,7 +85,7 @@ def head_start_seconds(snapshot: Snapshot) -> float:
     return HEAD_START_SECONDS if is_any_manager_due else 0.0
 
 
-class Turns:
+class RenewalSlots:
     """Gives each node a time slot, at `TURNS_PER_SECOND`. A node that asks again keeps its slot until it has passed."""
 
     def __init__(self) -> None:

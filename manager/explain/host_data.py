@@ -47,10 +47,10 @@ class HostPathWarnings:
         stops_first = spec.update_config.order is not UpdateOrder.START_FIRST
         old = self._snapshot.revision_of(last) if last is not None and holds_resources(last) and stops_first else None
         if last is None or old is None or last.node_id != node.id:
-            reason = refusal(table.infos[node.id], revision, is_tied=True)
+            reason = refusal(table.infos[node.id], revision, is_bound_to_node=True)
         else:
-            table.lift(last, old)
-            reason = refusal(table.infos[node.id], revision, is_tied=True)
+            table.take_off_node(last, old)
+            reason = refusal(table.infos[node.id], revision, is_bound_to_node=True)
             table.put_back(last, old)
         return unready_state(node) if reason == READY[0] else reason and f"does not take it ({reason})"
 

@@ -38,7 +38,7 @@ class RequiredPath(Struct, frozen=True):
     purpose: str
     remedy: str
 
-    def is_lacking(self, missing: Collection[str]) -> bool:
+    def is_missing(self, missing: Collection[str]) -> bool:
         return all(path in missing for path in self.paths)
 
 
@@ -52,7 +52,7 @@ class PathCheck(Struct, frozen=True):
 
     def is_met(self, answers: Answers) -> bool:
         """Whether at least one node has every path that the service needs."""
-        return any(not any(need.is_lacking(missing) for need in self.needs) for missing in self.answered(answers))
+        return any(not any(need.is_missing(missing) for need in self.needs) for missing in self.answered(answers))
 
     def answered(self, answers: Answers) -> list[Collection[str]]:
         return [answers[node.id] for node in self.nodes if node.id in answers]
@@ -95,10 +95,10 @@ def warnings_of(check: PathCheck, answers: Answers) -> list[str]:
     is_certain = check.covers_all_nodes and len(answered) == len(check.nodes)
     prefix = f"service {check.service} {'will' if is_certain else 'may'} fail to start"
     where = _describe_nodes([node for node in check.nodes if node.id in answers], is_certain=is_certain)
-    absent = [need for need in check.needs if all(need.is_lacking(missing) for missing in answered)]
+    absent = [need for need in check.needs if all(need.is_missing(missing) for missing in answered)]
     if absent:
         return [f"{prefix}: {need.paths[0]}, {need.purpose}, is missing on {where}. {need.remedy}" for need in absent]
-    scattered = [need.paths[0] for need in check.needs if any(need.is_lacking(missing) for missing in answered)]
+    scattered = [need.paths[0] for need in check.needs if any(need.is_missing(missing) for missing in answered)]
     return [f"{prefix}: one of {', '.join(scattered)} is missing on {where}. Make sure that one node has all of them."]
 
 
@@ -139,7 +139,7 @@ def _log_driver_path(driver: LogDriver) -> RequiredPath | None:
     settings = log_settings(driver)
     paths: tuple[str, ...]
     if settings.address is not None:
-        paths = (settings.address.path,) if settings.address.path and not settings.may_be_absent else ()
+        paths = (settings.address.path,) if settings.address.path and not settings.connects_async else ()
     else:
         paths = {JOURNALD: (JOURNAL_SOCKET,), SYSLOG: SYSLOG_SOCKETS}.get(settings.driver, ())
     remedy = "Start the daemon that listens there, or choose another log driver."

@@ -31,7 +31,7 @@ async def remove_dead_nodes(store: Store, writer: Writer, consensus: Consensus, 
             now = clock.now()
             since = now - (clock.monotonic() - started_at)
             voters = {member.node_id for member in consensus.members()}
-            decide = partial(remove_if_dead, node_id=node_id, voters=voters, heard_since=since, now=now)
+            decide = partial(remove_if_dead, node_id=node_id, voters=voters, leader_since=since, now=now)
             if not decide(store.view).changes:
                 await asyncio.sleep(0)
                 continue

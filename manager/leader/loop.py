@@ -302,11 +302,11 @@ async def lead(
     consensus: Consensus,
     offload: Offload = run_inline,
     extra_loops: Iterable[Callable[[], Awaitable[None]]] = (),
-    may_place: Callable[[], Awaitable[object]] | None = None,
+    wait_until_schedulable: Callable[[], Awaitable[object]] | None = None,
 ) -> None:
     """Run all of the leader's loops, and `extra_loops`, until cancelled.
 
-    Long decisions are run through `offload`. The scheduler starts only after `may_place` has returned.
+    Long decisions are run through `offload`. The scheduler starts only after `wait_until_schedulable` has returned.
     """
     loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload)
     scheduler = SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload)
@@ -318,8 +318,8 @@ async def lead(
         group.create_task(maintain_volume_owners(store, writer, offload), name="volume-owners")
         for run in extra_loops:
             group.create_task(_until_cancelled(run), name="leader-part")
-        if may_place is not None:
-            await may_place()
+        if wait_until_schedulable is not None:
+            await wait_until_schedulable()
         group.create_task(scheduler.run(), name="placing")
 
 

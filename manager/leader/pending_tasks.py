@@ -218,9 +218,9 @@ class PendingTasks:
         if revision is None:
             return True
         affinity_filter, infos = affinity_filter_for(snapshot, revision, self.table), self.table.infos
-        is_tied = follows_volumes(revision.task_template)
+        is_bound_to_node = follows_volumes(revision.task_template)
         freed = (infos[id] for id in self._freed_nodes if id in infos)
-        return any(not refusal(info, revision, affinity_filter, is_tied=is_tied) for info in freed)
+        return any(not refusal(info, revision, affinity_filter, is_bound_to_node=is_bound_to_node) for info in freed)
 
     def _retry_all(self) -> None:
         for queue in self._queues.values():

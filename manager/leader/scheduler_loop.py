@@ -94,7 +94,7 @@ class SchedulerLoop:
         except SwarmError:
             pending.requeue(changes)
             raise
-        for part in outcome.overtaken:
+        for part in outcome.conflicted_parts:
             # A task changed while we decided, and its event will arrive shortly.
             log.debug("placement overtaken", kind=part.conflict.kind, id=part.conflict.id)
             pending.requeue(part.changes)

@@ -41,7 +41,7 @@ async def _follow(store: Store, writer: Writer, offload: Offload) -> None:
         while True:
             if count:
                 plan = await offload(partial(record_owners, store.view, services), tasks=count)
-                if plan.changes and (await writer.write_batch(plan.changes)).overtaken:
+                if plan.changes and (await writer.write_batch(plan.changes)).conflicted_parts:
                     return
             events = [event for commit in await commits.next_batch() for event in commit.events]
             if any(map(_raises_format, events)):

@@ -26,7 +26,7 @@ from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.ca.lifetimes import with_certificate_until
 from pyswarm.manager.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
-from pyswarm.manager.ca.tokens import first_tokens
+from pyswarm.manager.ca.tokens import make_join_tokens
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.initial_objects import initial_objects_file, write_initial_objects
 from pyswarm.manager.sealing.keys import Kek, create_key_file
@@ -84,7 +84,9 @@ def _root_ca(options: dict[str, Any], now: float, entropy: Entropy) -> RootCA:
     return replace(
         root,
         digest=root_digest(root.bundle_pem),
-        join_tokens=first_tokens(root.bundle_pem, worker_secret=entropy.bytes(16), manager_secret=entropy.bytes(16)),
+        join_tokens=make_join_tokens(
+            root.bundle_pem, worker_secret=entropy.bytes(16), manager_secret=entropy.bytes(16)
+        ),
         ticket_key_pem=key_to_pem(new_key()),
     )
 
@@ -148,7 +150,7 @@ def main() -> None:
     one_shot.run(
         lambda paths, options: bootstrap(paths, options, SYSTEM_CLOCK, SYSTEM_ENTROPY),
         description="create a new cluster's root CA and first node",
-        makes_a_node=True,
+        creates_node=True,
     )
 
 

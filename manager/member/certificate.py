@@ -64,7 +64,7 @@ class ManagerCertificate:
             self.renew,
             clock=self._clock,
             entropy=self._entropy,
-            at_once=self._renew_now,
+            renew_now=self._renew_now,
         )
 
     async def renew(self) -> None:

@@ -21,7 +21,7 @@ from pyswarm.proto.v1 import ca_pb2_grpc
 Renew = Callable[[pb.RenewNodeCertificateRequest, Caller], Awaitable[pb.RenewNodeCertificateResponse]]
 
 
-class LeadersCA:
+class LeaderCAClient:
     local_renew: Renew | None = None
     """The local CA's renew method, set once this manager is serving."""
 

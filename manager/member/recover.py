@@ -21,7 +21,7 @@ from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.audit.log import AuditLogs
 from pyswarm.manager.config import join_host_port
-from pyswarm.manager.member.state_lock import hold_state
+from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
 from pyswarm.manager.operations.nodes import keep_only_manager
 from pyswarm.manager.raft.disk.recovery import replay_state, write_initial_state
@@ -131,7 +131,7 @@ def main() -> None:
     """Entry point: reads JSON options from standard input and writes a JSON result to standard output."""
 
     def work(paths: NodePaths, options: dict[str, Any]) -> dict[str, Any]:
-        hold_state(paths)
+        lock_state(paths)
         return recover(paths, options, SYSTEM_CLOCK, SYSTEM_ENTROPY)
 
     one_shot.run(work, description="create a single-manager cluster from this manager's state")

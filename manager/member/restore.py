@@ -26,7 +26,7 @@ from pyswarm.manager.ca.lifetimes import with_certificate_until
 from pyswarm.manager.config import join_host_port
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.recover import REVISION_BUMP, make_only_manager, replace_state, write_entry
-from pyswarm.manager.member.state_lock import hold_state
+from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
 from pyswarm.manager.operations.backup_targets import pause_targets
 from pyswarm.manager.raft.disk.recovery import write_initial_state
@@ -135,10 +135,10 @@ def main() -> None:
     """Entry point: reads JSON options from standard input and writes a JSON result to standard output."""
 
     def work(paths: NodePaths, options: dict[str, Any]) -> dict[str, Any]:
-        hold_state(paths)
+        lock_state(paths)
         return restore(paths, options, SYSTEM_CLOCK, SYSTEM_ENTROPY)
 
-    one_shot.run(work, description="create a single-manager cluster from a backup", makes_a_node=True)
+    one_shot.run(work, description="create a single-manager cluster from a backup", creates_node=True)
 
 
 if __name__ == "__main__":

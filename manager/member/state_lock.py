@@ -13,7 +13,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import NodePaths
 
 
-def hold_state(paths: NodePaths) -> None:
+def lock_state(paths: NodePaths) -> None:
     """Lock this manager's state until the process exits. Raises FailedPrecondition if another process has the lock."""
     if not lock_file.try_lock(paths.state / "manager-state.lock"):
         raise FailedPrecondition(

@@ -67,7 +67,7 @@ def fill_cluster_metrics(
 
     tasks_by_state = Counter(dict.fromkeys(TASK_STATES, 0))
     for service in snapshot.services():
-        if rights.shows(service):
+        if rights.can_see(service):
             tasks_by_state.update(by_service[service.id])
             metrics.services.append(_service_row(snapshot, service, by_service[service.id], outcomes))
         yield

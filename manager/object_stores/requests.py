@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 from xml.etree import ElementTree
 
-from pyswarm.common.aws_signing import Credentials, signed
+from pyswarm.common.aws_signing import Credentials, sign_request
 from pyswarm.proto.errors import InvalidArgument
 
 _AWS_GLOBAL_HOST: Final = "s3.amazonaws.com"
@@ -57,7 +57,9 @@ def _s3_request(location: str, credentials: Mapping[str, str], marker: str, regi
         credentials["AWS_ACCESS_KEY_ID"], credentials["AWS_SECRET_ACCESS_KEY"], credentials.get("AWS_SESSION_TOKEN", "")
     )
     headers = {"x-amz-content-sha256": hashlib.sha256().hexdigest()}
-    return ListRequest(url, signed(url, headers, b"", by=keys, region=region, service="s3", now=now, method="GET"))
+    return ListRequest(
+        url, sign_request(url, headers, b"", credentials=keys, region=region, service="s3", now=now, method="GET")
+    )
 
 
 def _azure_request(location: str, credentials: Mapping[str, str], marker: str, now: float) -> ListRequest:

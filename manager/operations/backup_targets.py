@@ -6,7 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
-from pyswarm.manager.operations.network_removal import listed
+from pyswarm.manager.operations.network_removal import describe_names
 from pyswarm.manager.operations.secret_rotation import base_name
 from pyswarm.manager.operations.secrets import newest_secret
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
@@ -54,14 +54,14 @@ def remove_target(snapshot: Snapshot, name: str) -> Plan:
     target = target_named(snapshot, name)
     if volumes := sorted({volume.name for volume in snapshot.all(ManagedVolume) if volume.policy.target == name}):
         raise FailedPrecondition(
-            f"backup target {name} is in use by the backup policy of {listed('volume', volumes)}",
+            f"backup target {name} is in use by the backup policy of {describe_names('volume', volumes)}",
             remedy=f"Turn those backups off first: `pyswarm volume update --backup off {volumes[0]}`, or remove the "
             "label pyswarm.backup from the stack file.",
         )
     operations = [op for op in snapshot.all(VolumeOperation) if op.target == name and not op.is_finished]
     if volumes := sorted({volume.name for op in operations for volume in op.volumes}):
         raise FailedPrecondition(
-            f"backup target {name} is in use by an operation on {listed('volume', volumes)}",
+            f"backup target {name} is in use by an operation on {describe_names('volume', volumes)}",
             remedy=f"Wait for it to end, or cancel it: `pyswarm volume cancel {volumes[0]}`.",
         )
     return Plan((Delete("target", name, target.version),), why=f"backup target {name} was removed")

@@ -18,7 +18,7 @@ from pyswarm.common.specs.cluster_volumes import (
     cluster_option_problems,
     cluster_options,
     declared_options,
-    differing_set_options,
+    differing_group_options,
     has_cluster_mount,
     is_cluster_mount,
     is_existing_cluster_mount,
@@ -27,7 +27,7 @@ from pyswarm.common.specs.volume_options import is_named_volume, is_node_local_v
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
 from pyswarm.common.values.volume_name import check_volume_name
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers, is_created, slot_numbers
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations
 from pyswarm.manager.scheduler.volume_placement import name_list
@@ -236,7 +236,7 @@ class _Deployment:
         if len(services) > 1:
             raise FailedPrecondition(
                 f"one task at a time can use cluster volume {name}, but it would be mounted by services "
-                f"{shown(*services)}",
+                f"{mask_names(*services)}",
                 remedy="Make one a sidecar of the other, scale one to 0, or use an NFS volume.",
             )
 
@@ -246,8 +246,8 @@ class _Deployment:
             other = self._volumes.get(other_name) or find_cluster_volume(self._before, other_name)
             if other is None:
                 continue
-            prefix = f"cluster volumes {name} and {shown(other_name)} are mounted together"
-            if keys := differing_set_options(cluster_of(volume).options, cluster_of(other).options):
+            prefix = f"cluster volumes {name} and {mask_names(other_name)} are mounted together"
+            if keys := differing_group_options(cluster_of(volume).options, cluster_of(other).options):
                 raise FailedPrecondition(
                     f"{prefix}, but differ in {', '.join(keys)}",
                     remedy="Give them the same standby, backup and snapshot options: they are copied at one instant.",
@@ -255,7 +255,7 @@ class _Deployment:
             if volume.node_id and other.node_id not in ("", volume.node_id):
                 raise FailedPrecondition(
                     f"{prefix}, but are on nodes {volume.node_name} and {other.node_name}",
-                    remedy=f"Run `pyswarm volume move {shown(other_name)} --to {volume.node_name}` first.",
+                    remedy=f"Run `pyswarm volume move {mask_names(other_name)} --to {volume.node_name}` first.",
                 )
 
     def _check_other_drivers(self, written: Sequence[Service], *, has_new: bool) -> list[VolumeStep]:
@@ -271,7 +271,7 @@ class _Deployment:
                 if (change := withdraw_conversion(self._before, volume, self._users)) is None:
                     raise FailedPrecondition(
                         f"{name} is a cluster volume, but would be mounted with another driver by service "
-                        f"{shown(service.spec.name)}",
+                        f"{mask_names(service.spec.name)}",
                         remedy="Give the mount the type `cluster` or the driver `cluster`, or use another name.",
                     )
                 withdrawn[name] = VolumeStep(volume, "updated", change)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.manager.allocator.network_usage import may_still_run, tasks_on
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.ownership.dependents import Dependents
 from pyswarm.manager.ownership.references import Dependent, Need
 from pyswarm.manager.routes.ownership import MANAGED_REMEDY
@@ -57,19 +57,19 @@ def current_use(snapshot: Snapshot, network: Network) -> NetworkUse | None:
     name, dependents = network.spec.name, list(_live_dependents(snapshot, network, Need.NOW))
     holders = [dependent.holder for dependent, _ in dependents]
     if derived := [h.spec.name for h in holders if isinstance(h, Network)]:
-        remedy = f"Remove that network first: `pyswarm network rm {shown(derived[0])}`."
-        return NetworkUse(listed("network", derived), remedy)
+        remedy = f"Remove that network first: `pyswarm network rm {mask_names(derived[0])}`."
+        return NetworkUse(describe_names("network", derived), remedy)
     if services := sorted({h.spec.name for h in holders if isinstance(h, Service)}):
         flag = "--force" if network.id == PROXY_NETWORK_ID else f"--network-rm {name}"
-        remedy = f"Remove it from the service first: `pyswarm service update {flag} {shown(services[0])}`."
-        return NetworkUse(listed("service", services), remedy)
+        remedy = f"Remove it from the service first: `pyswarm service update {flag} {mask_names(services[0])}`."
+        return NetworkUse(describe_names("service", services), remedy)
     if connected := [container_name(snapshot, task) for _, tasks in dependents for task in tasks]:
-        remedy = f"Disconnect it first: `pyswarm network disconnect {name} {shown(connected[0])}`."
-        return NetworkUse(listed("task", connected), remedy)
+        remedy = f"Disconnect it first: `pyswarm network disconnect {name} {mask_names(connected[0])}`."
+        return NetworkUse(describe_names("task", connected), remedy)
     if standalone := [h.name for h in holders if isinstance(h, Attachment)]:
-        remedy = f"Stop it first, or on its node: `pyswarm network disconnect {name} {shown(standalone[0])}`."
-        return NetworkUse(listed("container", standalone), remedy, has_endpoints=True)
-    others = (f"{KIND_OF[type(h)].name} {shown(h.id)}" for h in holders)
+        remedy = f"Stop it first, or on its node: `pyswarm network disconnect {name} {mask_names(standalone[0])}`."
+        return NetworkUse(describe_names("container", standalone), remedy, has_endpoints=True)
+    others = (f"{KIND_OF[type(h)].name} {mask_names(h.id)}" for h in holders)
     return next((NetworkUse(user, f"Change or remove {user} first.") for user in others), None)
 
 
@@ -78,7 +78,7 @@ def _use_by_earlier_tasks(snapshot: Snapshot, network: Network) -> NetworkUse | 
         container_name(snapshot, task) for _, tasks in _live_dependents(snapshot, network, Need.TASK) for task in tasks
     ]
     remedy = "Their service has left the network: try again when its update has replaced them."
-    return NetworkUse(listed("task", names), remedy) if names else None
+    return NetworkUse(describe_names("task", names), remedy) if names else None
 
 
 def _live_dependents(snapshot: Snapshot, network: Network, need: Need) -> Iterator[tuple[Dependent, list[Task]]]:
@@ -140,10 +140,10 @@ def container_name(snapshot: Snapshot, task: Task) -> str:
     return f"{revision.service_name if revision is not None else task.service_id}.{task.slot or task.node_id}.{task.id}"
 
 
-def listed(kind: str, names: Sequence[str]) -> str:
+def describe_names(kind: str, names: Sequence[str]) -> str:
     """Return "service a", or "services a, b and 3 more"."""
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    return f"{kind}{'s' if len(names) > 1 else ''} {shown(*islice(names, NAMED_MAX))}{more}"
+    return f"{kind}{'s' if len(names) > 1 else ''} {mask_names(*islice(names, NAMED_MAX))}{more}"
 
 
 def _last_task(snapshot: Snapshot, network: Network) -> Task | None:

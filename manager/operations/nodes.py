@@ -75,7 +75,7 @@ def volume_operation_on(snapshot: Snapshot, node_id: str) -> str:
     return ""
 
 
-def check_may_manage(node: Node) -> None:
+def check_can_be_manager(node: Node) -> None:
     """Raise FailedPrecondition for a node that cannot run a manager."""
     if node.description.runtime:
         raise FailedPrecondition(

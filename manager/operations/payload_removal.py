@@ -6,7 +6,7 @@ a rollback would restore and what a task may still need.
 
 from collections.abc import Sequence
 
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.operations.secrets import Payload, kind_of_payload
 from pyswarm.manager.ownership.dependents import Dependents
 from pyswarm.manager.ownership.references import Need
@@ -38,19 +38,20 @@ def _in_use_error(payload: Payload, holders: Sequence[Object]) -> FailedPrecondi
     kind, name = kind_of_payload(payload.spec), payload.spec.name
     services = {h.spec.name: h.spec.task_template for h in holders if isinstance(h, Service)}
     if users := sorted(user for user, template in services.items() if payload.id in payload_ids_of(template)):
-        first = shown(users[0])
+        first = mask_names(users[0])
         remedy = f"Remove it from the service first: `pyswarm service update --{kind}-rm {name} {first}`."
         if payload.id in payload_ids_of(TaskSpec(companions=services[users[0]].companions)):
             remedy = f"A sidecar or init container of {first} uses it: remove it from the stack file, and deploy again."
         return FailedPrecondition(
-            f"{kind} {name} is in use by the following services: {shown(*users)}",
+            f"{kind} {name} is in use by the following services: {mask_names(*users)}",
             remedy=remedy,
             reason=Reason.IN_USE_BY_SERVICES,
         )
     if services:
         return FailedPrecondition(
-            f"secret {name} is in use by service {shown(min(services))} as the certificate of a route",
-            remedy=f"Replace it with `pyswarm secret rotate`, or remove it from the routes of {shown(min(services))}.",
+            f"secret {name} is in use by service {mask_names(min(services))} as the certificate of a route",
+            remedy=f"Replace it with `pyswarm secret rotate`, "
+            f"or remove it from the routes of {mask_names(min(services))}.",
             reason=Reason.IN_USE_BY_SERVICES,
         )
     if isinstance(holder := holders[0], BackupTarget):
@@ -59,5 +60,5 @@ def _in_use_error(payload: Payload, holders: Sequence[Object]) -> FailedPrecondi
             remedy=f"Replace its content with `pyswarm secret rotate {holder.credentials_secret} FILE`, or remove the "
             f"target first: `pyswarm volume target rm {holder.id}`.",
         )
-    user = f"{KIND_OF[type(holder)].name} {shown(holder.id)}"
+    user = f"{KIND_OF[type(holder)].name} {mask_names(holder.id)}"
     return FailedPrecondition(f"{kind} {name} is in use by {user}", remedy=f"Change or remove {user} first.")

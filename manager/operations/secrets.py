@@ -62,7 +62,7 @@ def newest_config(snapshot: Snapshot, name: str) -> Config | None:
 
 
 def version_number(payload: Payload) -> int:
-    number = whole_number(payload.spec.labels.get(VERSION_LABEL, "1"), most=_VERSION_MAX)
+    number = whole_number(payload.spec.labels.get(VERSION_LABEL, "1"), maximum=_VERSION_MAX)
     return 1 if number is None else number
 
 

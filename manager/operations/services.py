@@ -18,7 +18,7 @@ from pyswarm.manager.operations.cluster_volumes import with_cluster_volumes
 from pyswarm.manager.operations.network_references import restore_removed_networks, with_networks
 from pyswarm.manager.operations.secrets import with_preconditions, with_references
 from pyswarm.manager.orchestrator.jobs import completed_slots
-from pyswarm.manager.orchestrator.replica_count import desired_replicas, scale_changes, with_count_kept
+from pyswarm.manager.orchestrator.replica_count import desired_replicas, scale_changes, with_current_count
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.orchestrator.volume_records import prune_volume_locations
@@ -108,7 +108,7 @@ def update_service(
                 f"service {service.spec.name} has no previous spec to roll back to",
                 remedy="Only the last update of a service can be rolled back, once.",
             )
-        spec = with_count_kept(snapshot, service, service.previous_spec)
+        spec = with_current_count(snapshot, service, service.previous_spec)
     elif service.spec.autoscale and spec.autoscale and spec.mode.replicated and spec.mode != service.spec.mode:
         raise manual_scaling_error(service.spec)
     is_on_proxy_network = PROXY_NETWORK in service.spec.task_template.networks

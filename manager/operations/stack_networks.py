@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from pyswarm.manager.allocator.network_usage import present_networks
-from pyswarm.manager.operations.network_removal import current_use, listed, removed_network
+from pyswarm.manager.operations.network_removal import current_use, describe_names, removed_network
 from pyswarm.manager.operations.networks import NetworkStep, differing_fields, new_networks, with_config_network
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.routes.writes import as_requested
@@ -53,7 +53,7 @@ def check_keeps_networks(snapshot: Snapshot, stack: str, requested: Sequence[Ser
         s.spec.name for s in deployed if s and s.stack == stack and as_requested(s.spec).task_template.networks
     ]:
         raise FailedPrecondition(
-            f"this deploy would take {listed('service', detached)} off all networks, and the client did not "
+            f"this deploy would take {describe_names('service', detached)} off all networks, and the client did not "
             "request that explicitly",
             remedy="Upgrade the CLI: a version without network support cannot deploy a stack that has networks.",
         )

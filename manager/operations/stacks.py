@@ -10,9 +10,9 @@ from collections.abc import Collection, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.rules.platforms import admits_platform, has_same_images, kept_platforms, with_platforms
+from pyswarm.common.rules.platforms import admits_platform, has_same_images, reusable_platforms, with_platforms
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.operations.cluster_volumes import cluster_volume_steps
 from pyswarm.manager.operations.network_references import with_networks
 from pyswarm.manager.operations.networks import NetworkStep
@@ -44,7 +44,7 @@ from pyswarm.manager.operations.stack_payloads import (
     prune_replaced,
     restore_payloads,
 )
-from pyswarm.manager.orchestrator.replica_count import desired_replicas, with_count_kept
+from pyswarm.manager.orchestrator.replica_count import desired_replicas, with_current_count
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.routes.table import has_routes_after
@@ -135,7 +135,7 @@ def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDeci
     added_names = {spec.name.casefold() for spec in stack.services} - previous_names
     to_remove = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() in added_names]
     specs = [
-        with_count_kept(snapshot, service, spec) if (service := snapshot.service_by_name(spec.name)) else spec
+        with_current_count(snapshot, service, spec) if (service := snapshot.service_by_name(spec.name)) else spec
         for spec in stack.previous
     ]
     steps = list(restore_payloads(snapshot, stack.replaced_payloads, new_id=new_id))
@@ -185,7 +185,7 @@ def _with_stable_platforms(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec
     service = snapshot.service_by_name(spec.name)
     if service is None or not has_same_images(spec, service.spec):
         return spec
-    if (deployed := kept_platforms(spec, service.spec)) is not None:
+    if (deployed := reusable_platforms(spec, service.spec)) is not None:
         return with_platforms(spec, deployed)
     placement = spec.task_template.placement
     if not placement.platforms:
@@ -278,7 +278,7 @@ def _service_step(
         created = new_service(view, spec, new_id)
         return created_service(view, created), StackChange(created.id, spec.name, "created")
     if existing.stack != name:
-        owner = f"stack {shown(existing.stack)}" if existing.stack else "no stack"
+        owner = f"stack {mask_names(existing.stack)}" if existing.stack else "no stack"
         raise AlreadyExists(
             f"a service called {spec.name} already exists and belongs to {owner}",
             remedy="Choose another name for the service or the stack.",

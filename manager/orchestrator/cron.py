@@ -17,7 +17,7 @@ from pyswarm.manager.orchestrator.jobs import plan_run
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.transitions import desire
+from pyswarm.manager.tasks.transitions import with_desired_state
 from pyswarm.proto.model.objects import CronStatus, JobStatus, Service, Task
 from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState
@@ -135,4 +135,4 @@ def _retained_runs(schedule: CronSchedule, runs: Sequence[JobStatus]) -> tuple[J
 def _stop_tasks(tasks: Iterable[Task], why: str) -> list[Change]:
     """Shut down running and failed tasks, so that the reaper counts them."""
     to_stop = [t for t in tasks if t.is_wanted and t.state is not TaskState.COMPLETE]
-    return [Update(desire(task, TaskState.SHUTDOWN, why)) for task in to_stop]
+    return [Update(with_desired_state(task, TaskState.SHUTDOWN, why)) for task in to_stop]

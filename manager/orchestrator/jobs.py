@@ -25,7 +25,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import was_stopped_for_volume, was_withdrawn
 from pyswarm.manager.tasks.node_support import NodeSupport
 from pyswarm.manager.tasks.placement import has_stopping_task, is_drained, reason_to_leave, satisfies
-from pyswarm.manager.tasks.transitions import desire
+from pyswarm.manager.tasks.transitions import with_desired_state
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import Availability, JobState, NodeState, RestartCondition, TaskState
@@ -90,17 +90,21 @@ def _reconciled_task(snapshot: Snapshot, service: Service, task: Task, condition
     is_surplus = task.job_iteration != service.job_status.iteration or not _is_wanted_slot(service, task)
     if is_surplus or (task.is_wanted and task.state.is_terminal):
         why = f"run {service.job_status.iteration} of the job has begun" if is_surplus else "it has ended"
-        return desire(task, TaskState.SHUTDOWN, why) if task.state is not TaskState.COMPLETE or is_surplus else task
+        return (
+            with_desired_state(task, TaskState.SHUTDOWN, why)
+            if task.state is not TaskState.COMPLETE or is_surplus
+            else task
+        )
     if not task.is_live:
         return task
     may_be_held = has_operations(snapshot) or has_cluster_mount(service.spec.task_template)
     if may_be_held and (hold := stopping_hold(snapshot, task)):
-        return desire(task, TaskState.SHUTDOWN, str(hold.stop_reason), storable(snapshot, hold.stop_reason))
+        return with_desired_state(task, TaskState.SHUTDOWN, str(hold.stop_reason), storable(snapshot, hold.stop_reason))
     task = with_current_version(snapshot, service, task)
     revision = snapshot.revision_of(task)
     template = revision.task_template if revision is not None else service.spec.task_template
     why = reason_to_leave(task, snapshot.node(task.node_id), template.placement)
-    return desire(task, TaskState.SHUTDOWN, why) if why else conditions.withdrawn(task) or task
+    return with_desired_state(task, TaskState.SHUTDOWN, why) if why else conditions.withdrawn(task) or task
 
 
 def _is_wanted_slot(service: Service, task: Task) -> bool:

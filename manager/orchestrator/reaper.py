@@ -15,7 +15,7 @@ from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import counts_as_attempt, is_node_fault
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.manager.tasks.transitions import desire
+from pyswarm.manager.tasks.transitions import with_desired_state
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import TaskState
@@ -38,7 +38,7 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
     changes += _orphan_tasks(snapshot, service, [task for task in on_lost_nodes if task.id not in to_delete], now)
     if service is None:
         changes += [
-            Update(desire(task, TaskState.REMOVE, _why_removed(snapshot, task)))
+            Update(with_desired_state(task, TaskState.REMOVE, _why_removed(snapshot, task)))
             for task in tasks
             if task.id not in to_delete and task.desired_state < TaskState.REMOVE
         ]

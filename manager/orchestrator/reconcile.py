@@ -65,7 +65,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault, was_stopped_for_volume
 from pyswarm.manager.tasks.node_support import NodeSupport
 from pyswarm.manager.tasks.placement import blocks_replacement, is_drained, is_eligible, is_lost, reason_to_leave
-from pyswarm.manager.tasks.transitions import desire
+from pyswarm.manager.tasks.transitions import with_desired_state
 from pyswarm.proto.model.objects import Node, Scale, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
@@ -429,7 +429,7 @@ class _Pass:
         waiting = {key: why for key, slot in slots.items() if (why := self._why_update_waits(slot, removal))}
         if waiting:
             slots = dict(sorted(slots.items(), key=lambda item: item[0] in waiting))
-        step = decide_update(self.snapshot, self.service, slots, now=self.now, was_taken_up=self.has_adopted_version)
+        step = decide_update(self.snapshot, self.service, slots, now=self.now, was_adopted=self.has_adopted_version)
         reasons = [waiting[slot.key] for slot in step.replace if slot.key in waiting]
         status = step.service.update_status
         if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
@@ -510,7 +510,7 @@ class _Pass:
     def _set_desired_state(self, task: Task, state: TaskState, why: Why = "") -> None:
         current = self.tasks.get(task.id)
         if current is not None:
-            self._put(desire(current, state, str(why), storable(self.snapshot, why)))
+            self._put(with_desired_state(current, state, str(why), storable(self.snapshot, why)))
 
     def _stop_replaced(self, slot: Slot, task: Task, why: str) -> None:
         """Stop a task; if another one of its slot runs, possibly only after its connections have closed."""

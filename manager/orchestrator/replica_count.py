@@ -46,7 +46,7 @@ def scale_changes(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
     return (Create(bounded) if scale is None else Update(bounded),)
 
 
-def with_count_kept(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> ServiceSpec:
+def with_current_count(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec for a rollback. If the rollback turns autoscaling off, the current replica count is kept."""
     if service.spec.autoscale is None or spec.autoscale is not None or spec.mode.replicated is None:
         return spec

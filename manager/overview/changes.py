@@ -24,12 +24,12 @@ class Selection(Struct, frozen=True):
 def select(snapshot: Snapshot, events: Sequence[Event] | None, rights: Rights, *, all_counts: bool) -> Selection:
     """Return what the events have changed, or everything if they are not known."""
     if events is None or any(map(_moves_to_another_stack, events)):
-        nodes, services = list(snapshot.nodes()), list(filter(rights.shows, snapshot.services()))
+        nodes, services = list(snapshot.nodes()), list(filter(rights.can_see, snapshot.services()))
         return Selection(nodes, services, nodes, services, is_complete=True)
 
     subjects = [event.object for event in events]
     node_ids = {obj.id for obj in subjects if isinstance(obj, Node)}
-    service_ids = {obj.id for obj in subjects if isinstance(obj, Service) and rights.shows(obj)}
+    service_ids = {obj.id for obj in subjects if isinstance(obj, Service) and rights.can_see(obj)}
     tasks = [obj for obj in subjects if isinstance(obj, Task)]
     counted_node_ids = node_ids | {task.node_id for task in tasks}
     counted_service_ids = service_ids | {task.service_id for task in tasks}
@@ -63,4 +63,4 @@ def _nodes(snapshot: Snapshot, ids: Iterable[str]) -> list[Node]:
 
 
 def _services(snapshot: Snapshot, rights: Rights, ids: Iterable[str]) -> list[Service]:
-    return [service for id in sorted(ids) if (service := snapshot.service(id)) and rights.shows(service)]
+    return [service for id in sorted(ids) if (service := snapshot.service(id)) and rights.can_see(service)]

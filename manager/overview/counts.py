@@ -86,4 +86,4 @@ def visible_tasks(snapshot: Snapshot, rights: Rights, tasks: tuple[Task, ...]) -
     """Return the tasks that the caller may see. For a scoped user, those of a removed service are not among them."""
     if rights.scope is None:
         return tasks
-    return tuple(task for task in tasks if (service := snapshot.service(task.service_id)) and rights.shows(service))
+    return tuple(task for task in tasks if (service := snapshot.service(task.service_id)) and rights.can_see(service))

@@ -19,7 +19,7 @@ def task_page(snapshot: Snapshot, rights: Rights, request: pb.ListTaskPageReques
     tasks = [
         task
         for service, service_tasks in _candidates(snapshot, request)
-        if rights.shows(service) and request.stack in ("", service.stack) and request.service_id in ("", service.id)
+        if rights.can_see(service) and request.stack in ("", service.stack) and request.service_id in ("", service.id)
         for task in _ordered_tasks(service_tasks, request)
     ]
     limit = min(request.limit or PAGE_TASKS_MAX, PAGE_TASKS_MAX)

@@ -22,7 +22,7 @@ from pyswarm.proto.model.volumes import ManagedVolume, VolumeOwner
 
 GUESTS_MAX: Final = 32
 
-UNUSED_KEPT: Final = 5_000
+UNUSED_RECORDS_MAX: Final = 5_000
 """How many records of unmounted volumes to keep. Managers do not learn when a node deletes a volume."""
 
 
@@ -108,7 +108,7 @@ def record_owners(snapshot: Snapshot, services: Iterable[Service]) -> Plan:
         if new is not None and new != old:
             changes.append(Create(new) if old is None else Update(new))
     count, created = snapshot.count("owner"), sum(isinstance(change, Create) for change in changes)
-    if count // UNUSED_KEPT != (count + created) // UNUSED_KEPT:
+    if count // UNUSED_RECORDS_MAX != (count + created) // UNUSED_RECORDS_MAX:
         changes += (delete for delete in _prune_unused(snapshot) if delete.id not in touched)
     return Plan(tuple(changes), why="the owners of volumes were recorded" if changes else "")
 
@@ -170,6 +170,6 @@ def _prune_unused(snapshot: Snapshot) -> Iterator[Delete]:
         for record in snapshot.all(VolumeOwner)
         if snapshot.service(record.service_id) is None and not snapshot.ids_by(ManagedVolume, "volume", record.id)
     ]
-    if len(unused) > UNUSED_KEPT * 3 // 2:
+    if len(unused) > UNUSED_RECORDS_MAX * 3 // 2:
         unused.sort(key=lambda r: (not r.id.startswith(f"{r.stack}_"), "_" in r.stack, r.updated_at))
-        yield from (Delete("owner", record.id, record.version) for record in unused[:-UNUSED_KEPT])
+        yield from (Delete("owner", record.id, record.version) for record in unused[:-UNUSED_RECORDS_MAX])

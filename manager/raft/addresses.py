@@ -42,7 +42,7 @@ class AddressBook:
         self._advertised: dict[str, Member] = {}
         """Advertised addresses that are not in the log yet."""
         self._is_proposing = False
-        self.board: Watchable[tuple[Member, ...]] = Watchable(self._sorted())
+        self.watchable: Watchable[tuple[Member, ...]] = Watchable(self._sorted())
         self.record_advertised(own)
 
     def find(self, raft_id: str) -> Member | None:
@@ -68,7 +68,7 @@ class AddressBook:
                 self._links.move_peer(member)
         for raft_id in self._advertised.keys() - self._logged.keys():
             del self._advertised[raft_id]
-        self.board.publish(self._sorted())
+        self.watchable.publish(self._sorted())
 
     def propose_pending(self) -> None:
         """Propose one pending address change, if there is any. Called on a ready leader."""

@@ -52,8 +52,8 @@ class LeaderChecks(Protocol):
     @property
     def is_down(self) -> bool: ...
 
-    def must_have_quorum(self, *, of_all: bool = True) -> None:
-        """Raise NotLeader, or Unavailable if `of_all` is set and no majority is reachable."""
+    def require_quorum(self, *, check_majority: bool = True) -> None:
+        """Raise NotLeader, or Unavailable if `check_majority` is set and no majority is reachable."""
 
     async def until_ready(self) -> None:
         """Wait until this leader has applied an entry of its term. Raises NotLeader, Unavailable."""
@@ -115,7 +115,7 @@ class ConfChanger:
         async with self._as_learner(member), self._change_lock:
             if self._is_present(member):
                 return
-            self._leader.must_have_quorum()
+            self._leader.require_quorum()
             await self._commit(MemberChange("add", member))
             log.info("member added", node=member.node_id, raft_id=member.raft_id)
 
@@ -129,7 +129,7 @@ class ConfChanger:
     @asynccontextmanager
     async def _as_learner(self, member: Member) -> AsyncIterator[None]:
         """Within this context, `member` is a caught-up learner: it follows this leader but does not vote."""
-        self._leader.must_have_quorum()
+        self._leader.require_quorum()
         if self._is_present(member):
             yield
             return
@@ -138,7 +138,7 @@ class ConfChanger:
         self._learner_events[member.raft_id] = asyncio.Event()
         try:
             await self._connect(member)
-            self._leader.must_have_quorum()
+            self._leader.require_quorum()
             # An abandoned in-flight change may have taken effect while the member was being dialled.
             if not self._is_present(member):
                 self._guard.add_learner(member)
@@ -197,7 +197,7 @@ class ConfChanger:
 
     async def remove(self, raft_id: str) -> None:
         async with self._change_lock:
-            self._leader.must_have_quorum(of_all=False)
+            self._leader.require_quorum(check_majority=False)
             members = self._members.present()
             if raft_id not in members:
                 raise NotFound(f"no member has the raft id {raft_id}")

@@ -269,8 +269,8 @@ class RaftEngine:
         self._step.end()
         self._transport.close()
         self._fail_pending(Unavailable("this manager is shutting down"))
-        self._step.board.close()
-        self._addresses.board.close()
+        self._step.watchable.close()
+        self._addresses.watchable.close()
         await self._snapshots.until_installed()
         # Afterwards, the outcome of the in-flight write is known.
         await self._disk.drain()
@@ -371,7 +371,7 @@ class RaftEngine:
         self._transport.close()
         self._step.end()
         self._fail_pending(self._participation.down_error())
-        self._step.board.publish(NO_LEADER)
+        self._step.watchable.publish(NO_LEADER)
         # Persist it: at the next start, there may be no peer to repeat the notice.
         self._state.note_removal(by.node_id)
 
@@ -383,7 +383,7 @@ class RaftEngine:
 
     @property
     def leadership(self) -> Leadership:
-        return self._step.board.current
+        return self._step.watchable.current
 
     @property
     def applied_index(self) -> int:
@@ -406,10 +406,10 @@ class RaftEngine:
 
     def watch_members(self) -> AsyncIterator[tuple[Member, ...]]:
         """Yield the current voters, sorted by raft id, at once and whenever they or their addresses change."""
-        return self._addresses.board.watch()
+        return self._addresses.watchable.watch()
 
     def watch_leadership(self) -> AsyncIterator[Leadership]:
-        return self._step.board.watch()
+        return self._step.watchable.watch()
 
     # -- port.Consensus: operations
 

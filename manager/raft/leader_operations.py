@@ -52,11 +52,11 @@ class LeaderOperations:
         if not self._core.is_leader:
             raise self.not_leader()
 
-    def must_have_quorum(self, *, of_all: bool = True) -> None:
-        """Raise unless this member leads and, if `of_all` is set, can reach a majority."""
+    def require_quorum(self, *, check_majority: bool = True) -> None:
+        """Raise unless this member leads and, if `check_majority` is set, can reach a majority."""
         self.require_leader()
         self._step.check_for_stall()
-        if of_all and not self._group_view.hears_majority():
+        if check_majority and not self._group_view.hears_majority():
             raise Unavailable(
                 "no quorum: a majority of the managers is unreachable",
                 remedy="Bring managers back; running tasks are not affected.",
@@ -94,10 +94,10 @@ class LeaderOperations:
             reads.drop(read)
 
     async def until_ready(self) -> None:
-        if self._step.board.current.is_ready:
+        if self._step.watchable.current.is_ready:
             # Fast path: a watch costs as much as the rest of a read.
             return
-        async for leadership in self._step.board.watch():
+        async for leadership in self._step.watchable.watch():
             if leadership.is_ready:
                 return
             if not leadership.is_leader:
@@ -140,6 +140,6 @@ class LeaderOperations:
             self.wake()
 
     async def _until_deposed(self) -> None:
-        async for leadership in self._step.board.watch():
+        async for leadership in self._step.watchable.watch():
             if not leadership.is_leader:
                 return

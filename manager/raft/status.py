@@ -93,12 +93,12 @@ class GroupStatus(Struct, frozen=True, kw_only=True):
     standings: tuple[MemberStatus, ...]
 
 
-def group_status(members: Sequence[Member], reports: Iterable[MemberReport], *, asked: Member) -> GroupStatus:
-    """Return the group's status, from the reports that the manager `asked` has collected (including its own)."""
+def group_status(members: Sequence[Member], reports: Iterable[MemberReport], *, collector: Member) -> GroupStatus:
+    """Return the group's status, from the reports that the manager `collector` has collected (including its own)."""
     by_id = {report.member.raft_id: report for report in reports}
     leaders = [r for r in by_id.values() if r.role is RaftRole.LEADER and r.has_quorum]
     leader = max(leaders, key=lambda r: r.term, default=None)
-    observer = leader or by_id.get(asked.raft_id)
+    observer = leader or by_id.get(collector.raft_id)
     peers = {peer.raft_id: peer for peer in observer.peers} if observer is not None else {}
     ids = {member.raft_id for member in members}
     needed = majority(len(ids))

@@ -76,7 +76,7 @@ class EngineStep:
         self._loop = asyncio.get_running_loop()
         self.proposals = Proposals(settings.entry_bytes_max, settings.entry_proposals_max, settings.rules)
         self.reads = Reads(settings.rules)
-        self.board = WatchableLeadership(NO_LEADER)
+        self.watchable = WatchableLeadership(NO_LEADER)
         self.timings = Timings()
         self.is_transferring_leadership = False
         """While leadership is being transferred, nothing is appended to the log."""
@@ -182,7 +182,7 @@ class EngineStep:
     def _tick(self) -> None:
         self._guard.tick(self.check_for_stall())
         if self._may_tick:
-            if self.board.current.is_ready and self._core.is_leader:
+            if self.watchable.current.is_ready and self._core.is_leader:
                 self._addresses.propose_pending()
             self._core.doTick(0.0)
         self._submit_waiting()
@@ -322,12 +322,12 @@ class EngineStep:
     def _notify(self) -> None:
         """Publish leadership changes, and complete confirmed reads."""
         is_leader = self._core.is_leader
-        published = self.board.current
+        published = self.watchable.current
         # A leader that is ready stays ready for its whole term.
         if not (is_leader and published.is_ready and published.term == self._journal.term):
             leader = self._group_view.leader()
             is_ready = is_leader and self._core.raftLastApplied >= self._barrier_index
-            if self.board.publish(Leadership(self._journal.term, leader, is_leader, is_ready)):
+            if self.watchable.publish(Leadership(self._journal.term, leader, is_leader, is_ready)):
                 log.info("leadership", term=self._journal.term, leader=leader.node_id if leader else "", ready=is_ready)
         if self.reads.are_waiting:
             confirmed = self._guard.confirmed_round if is_leader else 0

@@ -17,7 +17,7 @@ BURST_SECONDS: Final = 0.02
 """CPU time that may be spent at once after a pause."""
 
 SMALL_BYTES: Final = 4096
-SMALL_PART: Final = 0.8
+SMALL_FRACTION: Final = 0.8
 """Small messages, such as keystrokes, do not wait for large ones, and may use this fraction of the CPU share."""
 
 
@@ -32,7 +32,7 @@ class RelayBudget:
         cost = MESSAGE_SECONDS + size_bytes * BYTE_SECONDS
         wait_seconds = self._all.take(cost, now=now, rate=share)
         if size_bytes <= SMALL_BYTES:
-            return self._small.take(cost, now=now, rate=share * SMALL_PART)
+            return self._small.take(cost, now=now, rate=share * SMALL_FRACTION)
         return wait_seconds
 
 

@@ -79,7 +79,7 @@ def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.
     # Imported lazily, as in access/checks.py, to save memory in clusters without operators.
     from pyswarm.manager.access.services import ServiceRules
 
-    if (cause := next(ServiceRules(rights, snapshot).of_touching(service), None)) is not None:
+    if (cause := next(ServiceRules(rights, snapshot).change_refusals(service), None)) is not None:
         raise PermissionDenied(
             f"entering a task of service {service.spec.name} needs an admin: {cause.message}",
             remedy="Anyone who enters a task gains its privileges. Ask an admin to do it; you can still read its logs.",

@@ -10,7 +10,7 @@ from typing import Final
 
 from pyswarm.common.values.routes import format_address, is_wildcard, route_key
 from pyswarm.manager.allocator.network_usage import networks_of
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.operations.secrets import newest_secret
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.haproxy.config import ROUTE_BYTES_MAX, route_bytes
@@ -63,7 +63,8 @@ def check_proxy_can_run(snapshot: Snapshot) -> None:
     if (holder := _port_holder(snapshot)) is not None:
         port, name = holder
         raise AlreadyExists(
-            f"routes need port {port}/tcp for their proxy, so it cannot also be published by service {shown(name)}",
+            f"routes need port {port}/tcp for their proxy, "
+            f"so it cannot also be published by service {mask_names(name)}",
             remedy="Give that service a route in place of that port, such as HOST:PORT/https, or publish another port.",
         )
 
@@ -126,7 +127,10 @@ def _check_owners(routes: Sequence[ServiceRoute], written_ids: Collection[str]) 
             conflicts.append((f"is covered by {wildcard}, which is routed", owners[wildcard]))
         for relation, by_stack in conflicts:
             if other := next((s for s in by_stack.values() if s.stack != service.stack), None):
-                name, owner = shown(other.spec.name), f"stack {shown(other.stack)}" if other.stack else "no stack"
+                name, owner = (
+                    mask_names(other.spec.name),
+                    f"stack {mask_names(other.stack)}" if other.stack else "no stack",
+                )
                 raise AlreadyExists(
                     f"service {service.spec.name}: host {host or '*'} {relation} by service {name}, "
                     f"which belongs to {owner}",
@@ -149,7 +153,7 @@ def _check_duplicates(routes: Sequence[ServiceRoute], written_ids: Collection[st
         if service.id not in written_ids:
             continue
         if other.id != service.id:
-            name = shown(other.spec.name)
+            name = mask_names(other.spec.name)
             raise AlreadyExists(
                 f"service {service.spec.name}: {format_address(route)} is already routed by service {name}",
                 remedy=f"Use another host or path, or remove the route from {name}.",
@@ -184,7 +188,9 @@ def _check_certificates(
 
 
 def _check_certificate(route: Route, service: Service, secret: Secret | None) -> None:
-    subject = f"secret {route.certificate}, the certificate of service {shown(service.spec.name)} for {route.host},"
+    subject = (
+        f"secret {route.certificate}, the certificate of service {mask_names(service.spec.name)} for {route.host},"
+    )
     if secret is None:
         raise NotFound(
             f"{subject} does not exist",

@@ -69,8 +69,8 @@ async def reconcile_proxy(store: Store, writer: Writer, entropy: Entropy) -> boo
     plan = await asyncio.to_thread(plan_proxy, snapshot, new_id=entropy.new_id)
     if plan == ProxyPlan():
         return False
-    if overtaken := (await writer.write_batch(plan.preparation)).overtaken:
-        raise overtaken[0].conflict
+    if conflicted_parts := (await writer.write_batch(plan.preparation)).conflicted_parts:
+        raise conflicted_parts[0].conflict
     async with writer.serialized():
         # A new route needs the network that this plan removes; after the last one, the ports may have been taken.
         if has_routes(store.view) != has_routes(snapshot):

@@ -15,7 +15,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.network_support import NetworkRequirement, why_unsupported
 from pyswarm.manager.tasks.node_support import missing_features
 from pyswarm.manager.tasks.placement import is_eligible
-from pyswarm.manager.tasks.transitions import desire
+from pyswarm.manager.tasks.transitions import with_desired_state
 from pyswarm.proto.model.objects import Node, Revision, Service
 from pyswarm.proto.model.routes import PROXY_NAME, ProxySpec
 from pyswarm.proto.model.spec import (
@@ -74,7 +74,11 @@ def remove_surplus_replicas(snapshot: Snapshot, service: Service) -> list[Change
     best_first = list(dict.fromkeys([*oldest_by_node.values(), *(task.slot for task in running), *slots]))
     replicas = desired_replicas(snapshot, service)
     why = f"scaled down to {replicas} replicas"
-    return [Update(desire(task, TaskState.REMOVE, why)) for key in best_first[replicas:] for task in slots[key].tasks]
+    return [
+        Update(with_desired_state(task, TaskState.REMOVE, why))
+        for key in best_first[replicas:]
+        for task in slots[key].tasks
+    ]
 
 
 def proxy_node_count(snapshot: Snapshot, settings: ProxySpec) -> int:

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem, caught, negative, raise_if_any, size_problems
+from pyswarm.common.problems import Problem, caught, negative_problems, raise_if_any, size_problems
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.manager.routes.certificates.keys import names_outside_local_ca
@@ -114,7 +114,7 @@ def _problems(settings: ProxySpec) -> Iterator[Problem]:
     if too_large := list(size_problems(settings, SETTINGS_BYTES_MAX)):
         yield from too_large
         return
-    yield from negative("replicas", settings.replicas)
+    yield from negative_problems("replicas", settings.replicas)
     for constraint in settings.constraints:
         yield from caught(parse_constraint, constraint)
     if settings.image:

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.filters import has_capacity, missing_resources, passes_fixed_filters
-from pyswarm.manager.scheduler.least_loaded import Placed
+from pyswarm.manager.scheduler.least_loaded import PlacementResult
 from pyswarm.manager.scheduler.node_info import NodeInfo
-from pyswarm.manager.scheduler.node_table import NodeTable, Packed
+from pyswarm.manager.scheduler.node_table import BinpackEntry, NodeTable
 from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.resources import NO_RESOURCES
@@ -26,7 +26,7 @@ def place_packed(
     now: float,
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
-) -> list[Placed]:
+) -> list[PlacementResult]:
     """Return the placement of each task, and book each decision in the table."""
     placement, reserved = revision.task_template.placement, reservations_of(revision.task_template)
     heap = table.packed(
@@ -34,12 +34,12 @@ def place_packed(
         lambda info: passes_fixed_filters(info, revision),
     )
     failing = set(table.failing_nodes(revision.id, now))
-    skipped: list[Packed] = []
-    placed: list[Placed] = []
+    skipped: list[BinpackEntry] = []
+    placed: list[PlacementResult] = []
     for number, task in enumerate(tasks):
         info = _fullest(heap, failing, skipped, revision, table, affinity_filter)
         if info is None:
-            reason = refusals.note(revision, affinity_filter)
+            reason = refusals.record_refusal(revision, affinity_filter)
             placed += [(rest, "", reason) for rest in tasks[number:]]
             break
         table.book(task, info, revision)
@@ -52,9 +52,9 @@ def place_packed(
 
 
 def _fullest(
-    heap: list[Packed],
+    heap: list[BinpackEntry],
     failing: set[str],
-    skipped: list[Packed],
+    skipped: list[BinpackEntry],
     revision: Revision,
     table: NodeTable,
     affinity_filter: RevisionAffinityFilter | None,

@@ -15,7 +15,7 @@ from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.cluster_users import failed_operations, is_created
 from pyswarm.manager.scheduler.filters import READY, explain, refusal
-from pyswarm.manager.scheduler.least_loaded import Placed
+from pyswarm.manager.scheduler.least_loaded import PlacementResult
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.volume_holds import converted_volume_wait, hold_of, start_holds
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations
@@ -52,7 +52,7 @@ def place_on_cluster_volumes(
     revision: Revision,
     table: NodeTable,
     affinity_filter: RevisionAffinityFilter | None,
-) -> Iterator[Placed]:
+) -> Iterator[PlacementResult]:
     """Yield each task with its node, or with "" and the reason why it waits. The decisions are booked."""
     placement = ClusterPlacement(snapshot, revision, table, affinity_filter)
     for task in tasks:
@@ -113,7 +113,7 @@ class ClusterPlacement:
     def _writer_wait(self, task: Task, volumes: Sequence[ManagedVolume]) -> VolumeWait | None:
         writers = self._table.writers
         for volume in volumes:
-            for holder in writers.rivals(cluster_claim(volume.name), volume.node_id):
+            for holder in writers.competing_writers(cluster_claim(volume.name), volume.node_id):
                 other = self._snapshot.task(holder.id)
                 is_stopping = other is not None and not other.is_live
                 activity = "is still stopping" if is_stopping else "uses it"
@@ -132,7 +132,7 @@ class ClusterPlacement:
         info = self._table.infos.get(volume.node_id)
         if info is None:
             return VolumeWait(ReasonCode.DATA_NODE.of(node=volume.node_name, data=f"cluster volume {volume.name}"))
-        rejection = refusal(info, self._revision, self._affinity_filter, is_tied=True)
+        rejection = refusal(info, self._revision, self._affinity_filter, is_bound_to_node=True)
         if not rejection:
             return None
         state = unready_state(info.node) if rejection == READY[0] else f"does not take it ({rejection})"
@@ -191,7 +191,7 @@ class ClusterPlacement:
     def _why_no_node(self) -> Why:
         reasons: Counter[str] = Counter()
         for info in self._table.infos.values():
-            if not (rejection := refusal(info, self._revision, self._affinity_filter, is_tied=True)):
+            if not (rejection := refusal(info, self._revision, self._affinity_filter, is_bound_to_node=True)):
                 return ""
             reasons[rejection] += 1
         return explain(reasons)

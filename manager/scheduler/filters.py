@@ -191,15 +191,15 @@ FIXED = (READY, *_ELIGIBILITY, CONDITIONS)
 
 
 def refusal(
-    info: NodeInfo, revision: Revision, affinity_filter: AffinityFilter | None = None, *, is_tied: bool = False
+    info: NodeInfo, revision: Revision, affinity_filter: AffinityFilter | None = None, *, is_bound_to_node: bool = False
 ) -> str:
     """Return why a node cannot take a task of this revision, or "" when it can.
 
-    Set `is_tied` if the task can run on no other node. A node that is only degraded then accepts it.
+    Set `is_bound_to_node` if the task can run on no other node. A node that is only degraded then accepts it.
     """
     first_reason = next((reason for reason, admits in ALL if not admits(info, revision)), "")
     if first_reason == CONDITIONS[0]:
-        if not is_tied or severity_of(info.node, revision.task_template.networks) > Severity.DEGRADED:
+        if not is_bound_to_node or severity_of(info.node, revision.task_template.networks) > Severity.DEGRADED:
             return f"{first_reason} {condition_type(info, revision)}"
         first_reason = ""
     if not first_reason and affinity_filter is not None and not affinity_filter.admits(info):

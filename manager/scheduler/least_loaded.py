@@ -25,16 +25,16 @@ from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.reasons import Why
 from pyswarm.proto.model.spec import Placement
 
-Placed = tuple[Task, str, Why]
+PlacementResult = tuple[Task, str, Why]
 """A task, the id of its node or "", and the reason if it has none."""
 
-WIDE_NODES: Final = 500
+OWN_POOL_NODES_MIN: Final = 500
 """A service that runs on this many nodes gets its own pool: checking all of them took milliseconds in each round."""
 
-FEW_NODES: Final = 50
+LINEAR_SCAN_NODES_MAX: Final = 50
 """Up to this many candidate nodes are checked one by one."""
 
-FEW_TASKS: Final = 50
+SHARED_POOL_TASKS_MAX: Final = 50
 """Up to this many tasks, a pool of the matching nodes is not worth building if most nodes match."""
 
 _DEFAULT_PLACEMENT: Final = Placement()
@@ -75,14 +75,14 @@ def place_least_loaded(
     now: float,
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
-    wide_nodes: int | None = None,
-) -> list[Placed]:
+    own_pool_nodes: int | None = None,
+) -> list[PlacementResult]:
     """Place the tasks, book each placement in the table, and return the result for each task."""
     service_id = revision.service_id
     candidates = _candidate_nodes(revision, table, affinity_filter)
-    has_few = candidates is not None and len(candidates) <= FEW_NODES
+    has_few = candidates is not None and len(candidates) <= LINEAR_SCAN_NODES_MAX
     node_count = len(table.nodes_of_service.get(service_id, ()))
-    is_wide = not has_few and node_count >= (WIDE_NODES if wide_nodes is None else wide_nodes)
+    is_wide = not has_few and node_count >= (OWN_POOL_NODES_MIN if own_pool_nodes is None else own_pool_nodes)
     pool, unchecked = (
         (None, ()) if has_few else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
     )
@@ -92,11 +92,11 @@ def place_least_loaded(
         distinct_ids = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
     ranks = rank_distinct_nodes(distinct_ids, revision, table, now) if distinct_ids else []
     skipped: list[int] = []
-    placed: list[Placed] = []
+    placed: list[PlacementResult] = []
     for number, task in enumerate(tasks):
         info = best_node(pool, ranks, distinct_ids, skipped, revision, table, now, affinity_filter, unchecked)
         if info is None:
-            reason = refusals.note(revision, affinity_filter)
+            reason = refusals.record_refusal(revision, affinity_filter)
             placed += [(unplaced, "", reason) for unplaced in tasks[number:]]
             break
         table.book(task, info, revision)
@@ -180,7 +180,7 @@ def _pool(
     key = (placement.constraints, placement.platforms, table.need_of(revision))
     if (
         placement.constraints
-        and task_count <= FEW_TASKS
+        and task_count <= SHARED_POOL_TASKS_MAX
         and not service_id
         and table.cached_pool(key) is None
         and (unchecked := tuple([text for text in placement.constraints if not parse_constraint(text).is_equal]))

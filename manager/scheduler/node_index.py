@@ -31,7 +31,7 @@ class NodeIndex:
         self._ids: dict[str, _Ids] = {}
         """The indexes built so far: one for all labels, and one for each other key."""
 
-    def having(self, constraint: Constraint) -> Collection[str] | None:
+    def nodes_matching(self, constraint: Constraint) -> Collection[str] | None:
         """Return the ids of the nodes that match `key==value`, or None if the key is not indexed."""
         key, value = constraint.key, constraint.value
         is_label = key.startswith(LABEL_PREFIXES)
@@ -47,13 +47,13 @@ class NodeIndex:
         """Return the ids of the nodes that may meet all `constraints`, or None if the index rules out no node."""
         smallest: Collection[str] | None = None
         for constraint in map(parse_constraint, constraints):
-            if constraint.is_equal and (ids := self.having(constraint)) is not None:
+            if constraint.is_equal and (ids := self.nodes_matching(constraint)) is not None:
                 smallest = ids if smallest is None or len(ids) < len(smallest) else smallest
         return smallest
 
     def excluded(self, constraints: Iterable[str]) -> int:
         """Return an upper bound on the number of nodes that fail constraints of the form `key!=value`."""
-        id_sets = [self.having(parse_constraint(text)) for text in constraints]
+        id_sets = [self.nodes_matching(parse_constraint(text)) for text in constraints]
         return sum(len(self._nodes) if ids is None else len(ids) for ids in id_sets)
 
     def _by_label(self) -> _Ids:

@@ -36,7 +36,7 @@ class NodeInfo:
     active_total: int = 0
     tasks_of_service: dict[str, int] = field(default_factory=dict)
     """Tasks that hold resources here, including those that are stopping. The filters use these counts."""
-    leaving_of_service: dict[str, int] = field(default_factory=dict)
+    stopping_of_service: dict[str, int] = field(default_factory=dict)
     """The subset of those tasks that are stopping. Spreading ignores them."""
     failed_at: dict[str, list[float]] = field(default_factory=dict)
     """When tasks of a revision failed here, oldest first, at most `FAILURES_MAX`."""
@@ -53,11 +53,11 @@ class NodeInfo:
     """The severity of node conditions that a revision's tasks must tolerate; it depends on the other nodes."""
     penalties: Penalties = field(default_factory=Penalties, compare=False)
     """Shared by all nodes."""
-    alone: frozenset[str] = field(init=False, compare=False, repr=False)
+    own_id_set: frozenset[str] = field(init=False, compare=False, repr=False)
     """A set that contains only this node's id."""
 
     def __post_init__(self) -> None:
-        self.alone = frozenset((self.node.id,))
+        self.own_id_set = frozenset((self.node.id,))
 
     def take(
         self, service_id: str, revision: Revision, units: tuple[GenericResource, ...] = (), *, is_active: bool = True
@@ -69,7 +69,7 @@ class NodeInfo:
         if is_active:
             self.active_total += 1
         else:
-            self.leaving_of_service[service_id] = self.leaving_of_service.get(service_id, 0) + 1
+            self.stopping_of_service[service_id] = self.stopping_of_service.get(service_id, 0) + 1
         if revision.ports:
             self.host_ports.update(host_ports(revision.ports))
         if units and self.generic is not None:
@@ -90,7 +90,7 @@ class NodeInfo:
         if is_active:
             self.active_total -= 1
         else:
-            _decrement(self.leaving_of_service, service_id)
+            _decrement(self.stopping_of_service, service_id)
         if revision.ports:
             self.host_ports.subtract(host_ports(revision.ports))
 
@@ -109,7 +109,7 @@ class NodeInfo:
 
     def active_of_service(self, service_id: str) -> int:
         """Return how many tasks of a service are on this node and not stopping."""
-        return self.tasks_of_service.get(service_id, 0) - self.leaving_of_service.get(service_id, 0)
+        return self.tasks_of_service.get(service_id, 0) - self.stopping_of_service.get(service_id, 0)
 
     def rank(self, service_id: str, revision_id: str, now: float) -> Rank:
         """Return the node's sort key: nodes without failures first, then by tasks of this service, all tasks and id."""

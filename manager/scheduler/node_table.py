@@ -49,7 +49,7 @@ class Booking(Struct, frozen=True, gc=False):
     units: tuple[GenericResource, ...]
 
 
-Packed = tuple[float, int, str]
+BinpackEntry = tuple[float, int, str]
 """(negated fullness, negated task count, node id), so that the fullest node sorts first."""
 
 
@@ -61,7 +61,7 @@ class NodeTable:
         self.nodes_of_service: dict[str, set[str] | frozenset[str]] = {}
         """The nodes that hold tasks of each service. For that service, all other nodes differ only in load.
 
-        Services on a single node share its `NodeInfo.alone`, because a set for each would take 216 bytes.
+        Services on a single node share its `NodeInfo.own_id_set`, because a set for each would take 216 bytes.
         """
         self.failing: dict[str, set[str]] = {}
         """The nodes where tasks of a revision have failed, by revision id."""
@@ -79,14 +79,14 @@ class NodeTable:
         self._engine_nodes: set[str] = set()
         self._cluster_images: set[str] = set()
         """Kept up to date only while there are Engine nodes."""
-        self.filled: list[str] = []
+        self.booked_node_ids: list[str] = []
         """Ids of the nodes on which tasks were booked since this was last cleared (refusals.py)."""
         self._index: NodeIndex | None = None
         self._booked: dict[str, Booking] = {}
         """Bookings that the store has not confirmed yet, by task id."""
         self._pools: dict[object, Pool] = {}
         self._branches: dict[object, PreferenceTree] = {}
-        self._packed: dict[object, list[Packed]] = {}
+        self._packed: dict[object, list[BinpackEntry]] = {}
         self._packed_filters: dict[object, Callable[[NodeInfo], bool]] = {}
         """The predicate that selects the nodes of each heap in `_packed`."""
         self.penalties.replay(snapshot, [task for node in snapshot.nodes() for task in self._read_node(node, snapshot)])
@@ -202,7 +202,7 @@ class NodeTable:
             units = info.generic.choose(requested)
         self._booked[task.id] = Booking(info.node.id, revision, units)
         self._take(info, revision, units)
-        self.filled.append(info.node.id)
+        self.booked_node_ids.append(info.node.id)
         if mounts_of(revision.task_template):
             self.writers.book(task, info.node.id, revision)
         if self._packed:
@@ -227,7 +227,7 @@ class NodeTable:
                 self._forget_packed()
                 self._release(booking.node_id, booking.revision, booking.units)
 
-    def lift(self, task: Task, revision: Revision) -> None:
+    def take_off_node(self, task: Task, revision: Revision) -> None:
         """Temporarily remove a stored task from its node, for a what-if check; `put_back` undoes it."""
         self._release(task.node_id, revision, task.assigned_generic)
         self._push_packed(self.infos[task.node_id])
@@ -275,7 +275,7 @@ class NodeTable:
             cached = self._branches[key] = PreferenceTree(self.infos, branches, _ACTIVE_TOTAL)
         return cached
 
-    def packed(self, key: object, admits: Callable[[NodeInfo], bool]) -> list[Packed]:
+    def packed(self, key: object, admits: Callable[[NodeInfo], bool]) -> list[BinpackEntry]:
         """Return a heap of the nodes that `admits` accepts, fullest first. Cached while only bookings change.
 
         A booking pushes a new entry for its node; stale entries are ignored (`is_current`).
@@ -288,7 +288,7 @@ class NodeTable:
             self._packed_filters[key] = admits
         return heap
 
-    def is_current(self, entry: Packed) -> bool:
+    def is_current(self, entry: BinpackEntry) -> bool:
         return entry == _packed(self.infos[entry[2]])
 
     def is_untried(self, revision: Revision) -> bool:
@@ -388,7 +388,7 @@ class NodeTable:
     ) -> None:
         service_id, node_id = revision.service_id, info.node.id
         info.take(service_id, revision, units, is_active=is_active)
-        nodes = self.nodes_of_service.setdefault(service_id, info.alone)
+        nodes = self.nodes_of_service.setdefault(service_id, info.own_id_set)
         if isinstance(nodes, set):
             nodes.add(node_id)
         elif node_id not in nodes:
@@ -444,5 +444,5 @@ def _service_load(service_id: str, info: NodeInfo) -> int:
     return info.active_of_service(service_id) << 32 | info.active_total
 
 
-def _packed(info: NodeInfo) -> Packed:
+def _packed(info: NodeInfo) -> BinpackEntry:
     return (-info.fullness, -info.active_total, info.node.id)

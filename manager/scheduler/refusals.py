@@ -23,7 +23,7 @@ from pyswarm.proto.model.reasons import StateReason, Why
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.spec import reservations_of
 
-REMEMBERED_MAX: Final = 8
+CACHE_SIZE: Final = 8
 """How many reservations are cached with the nodes that lack them. Each is checked for every task that is placed."""
 
 
@@ -33,7 +33,7 @@ class _NodesLackingResources:
     def __init__(self, requested: Resources, table: NodeTable) -> None:
         self._table = table
         self._requested = requested
-        self._bookings_seen = len(table.filled)
+        self._bookings_seen = len(table.booked_node_ids)
         self.ids = {
             id
             for id, info in table.infos.items()
@@ -43,23 +43,23 @@ class _NodesLackingResources:
     def refresh(self) -> None:
         if self._requested == NO_RESOURCES:
             return
-        for id in self._table.filled[self._bookings_seen :]:
+        for id in self._table.booked_node_ids[self._bookings_seen :]:
             if id not in self.ids and missing_resources(self._table.infos[id], self._requested):
                 self.ids.add(id)
-        self._bookings_seen = len(self._table.filled)
+        self._bookings_seen = len(self._table.booked_node_ids)
 
 
 class Refusals:
     def __init__(self, table: NodeTable) -> None:
         self._table = table
-        table.filled.clear()
+        table.booked_node_ids.clear()
         self._messages: dict[object, StateReason] = {}
         self._unsatisfiable: list[tuple[Resources, StateReason]] = []
         """Reservations that no node has left, regardless of other requirements, each with its message."""
         self._lacking: dict[Resources, _NodesLackingResources] = {}
         self._unready: frozenset[str] | None = None
 
-    def known(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
+    def cached_reason(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
         """Return why no node can take a task of the revision, or "" if that is not known yet."""
         if not self._messages:
             return ""
@@ -69,7 +69,7 @@ class Refusals:
                 return message
         return "" if affinity_filter is not None else self._messages.get(requirements_key(revision, self._table), "")
 
-    def note(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
+    def record_refusal(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
         """Record that no node could take a task of the revision; return why."""
         reasons = self._reasons(revision, affinity_filter)
         message = explain(reasons)
@@ -77,7 +77,7 @@ class Refusals:
         if reasons.keys() <= {READY[0], RESOURCES[0]}:
             requested = reservations_of(revision.task_template)
             entries = [(minimum, text) for minimum, text in self._unsatisfiable if not _is_at_least(minimum, requested)]
-            self._unsatisfiable = [*entries[1 - REMEMBERED_MAX :], (requested, message)]
+            self._unsatisfiable = [*entries[1 - CACHE_SIZE :], (requested, message)]
         return message
 
     def _reasons(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Counter[str]:
@@ -103,7 +103,7 @@ class Refusals:
     def _find_lacking_resources(self, requested: Resources) -> set[str]:
         lacking = self._lacking.get(requested)
         if lacking is None:
-            if len(self._lacking) >= REMEMBERED_MAX:
+            if len(self._lacking) >= CACHE_SIZE:
                 self._lacking.clear()
             lacking = self._lacking[requested] = _NodesLackingResources(requested, self._table)
         lacking.refresh()

@@ -17,7 +17,7 @@ from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter, affinity_
 from pyswarm.manager.scheduler.binpack import place_packed
 from pyswarm.manager.scheduler.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.scheduler.filters import CONDITIONS, condition_type, explain, has_same_reasons, refusal
-from pyswarm.manager.scheduler.least_loaded import Placed, place_fast_path, place_least_loaded
+from pyswarm.manager.scheduler.least_loaded import PlacementResult, place_fast_path, place_least_loaded
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.manager.scheduler.spread import place_spread
@@ -105,16 +105,22 @@ def _in_scheduling_order(snapshot: Snapshot, groups: Mapping[str, list[Task]]) -
 
 
 def place_one(
-    snapshot: Snapshot, task: Task, revision: Revision, table: NodeTable, *, now: float, wide_nodes: int | None = None
+    snapshot: Snapshot,
+    task: Task,
+    revision: Revision,
+    table: NodeTable,
+    *,
+    now: float,
+    own_pool_nodes: int | None = None,
 ) -> str:
     """Return the node that one task would get, "" for none, and book the decision.
 
-    A caller that places many tasks of a service one by one lowers `wide_nodes`, so that the service gets its own pool
-    sooner.
+    A caller that places many tasks of a service one by one lowers `own_pool_nodes`, so that the service gets its own
+    pool sooner.
     """
     affinity_filter = affinity_filter_for(snapshot, revision, table)
     placed = _place_group(
-        snapshot, [task], revision, table, now, Refusals(table), affinity_filter, wide_nodes=wide_nodes
+        snapshot, [task], revision, table, now, Refusals(table), affinity_filter, own_pool_nodes=own_pool_nodes
     )
     ((_, node_id, _),) = placed
     return node_id
@@ -128,7 +134,7 @@ def _place_group_with_addresses(
     now: float,
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
-) -> Iterator[Placed]:
+) -> Iterator[PlacementResult]:
     """Like `_place_group`, but places only as many tasks as their networks have free addresses for.
 
     The caller must allocate each placed task's addresses before it takes the next result.
@@ -158,10 +164,10 @@ def _place_group(
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
     *,
-    wide_nodes: int | None = None,
-) -> Iterable[Placed]:
+    own_pool_nodes: int | None = None,
+) -> Iterable[PlacementResult]:
     """Place the tasks, book each placement in the table, and return the result for each task."""
-    by_mounts: list[Placed] = []
+    by_mounts: list[PlacementResult] = []
     if mounts_of(revision.task_template):
         if has_cluster_mount(revision.task_template):
             return list(place_on_cluster_volumes(snapshot, tasks, revision, table, affinity_filter))
@@ -173,24 +179,28 @@ def _place_group(
     if tasks[0].node_id:
         return [*by_mounts, *_place_bound_tasks(tasks, revision, table, affinity_filter)]
     placement = revision.task_template.placement
-    by_strategy: Iterable[Placed]
-    if reason := refusals.known(revision, affinity_filter):
+    by_strategy: Iterable[PlacementResult]
+    if reason := refusals.cached_reason(revision, affinity_filter):
         by_strategy = [(task, "", reason) for task in tasks]
     elif placement.strategy is PlacementStrategy.BINPACK:
         by_strategy = place_packed(tasks, revision, table, now, refusals, affinity_filter)
     elif placement.preferences:
         by_strategy = place_spread(tasks, revision, table, now, refusals, affinity_filter)
     else:
-        by_strategy = place_least_loaded(tasks, revision, table, now, refusals, affinity_filter, wide_nodes)
+        by_strategy = place_least_loaded(tasks, revision, table, now, refusals, affinity_filter, own_pool_nodes)
     return [*by_mounts, *by_strategy] if by_mounts else by_strategy
 
 
 def _place_bound_tasks(
     tasks: Sequence[Task], revision: Revision, table: NodeTable, affinity_filter: RevisionAffinityFilter | None
-) -> Iterator[Placed]:
+) -> Iterator[PlacementResult]:
     for task in tasks:
         info = table.infos.get(task.node_id)
-        reason = refusal(info, revision, affinity_filter, is_tied=True) if info is not None else "its node was removed"
+        reason = (
+            refusal(info, revision, affinity_filter, is_bound_to_node=True)
+            if info is not None
+            else "its node was removed"
+        )
         if not reason and info is not None:
             table.book(task, info, revision)
             if affinity_filter is not None:
@@ -201,5 +211,5 @@ def _place_bound_tasks(
 def _awaited_condition(task: Task, revision: Revision, table: NodeTable) -> str:
     """Return the type of the condition, if any, that keeps a task off the one node that it is bound to."""
     info = table.infos.get(task.node_id) if task.node_id in table.impaired else None
-    is_blocked = info is not None and refusal(info, revision, is_tied=True).startswith(CONDITIONS[0])
+    is_blocked = info is not None and refusal(info, revision, is_bound_to_node=True).startswith(CONDITIONS[0])
     return condition_type(info, revision) if info is not None and is_blocked else ""

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.anti_affinity import label_value
 from pyswarm.manager.scheduler.filters import passes_fixed_filters
-from pyswarm.manager.scheduler.least_loaded import Placed, best_node, rank_distinct_nodes
+from pyswarm.manager.scheduler.least_loaded import PlacementResult, best_node, rank_distinct_nodes
 from pyswarm.manager.scheduler.node_info import NodeInfo, Rank
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.ranking import Path, Ranking
@@ -131,14 +131,14 @@ def place_spread(
     now: float,
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
-) -> list[Placed]:
+) -> list[PlacementResult]:
     """Place the tasks, book each placement in the table, and return the result for each task."""
     placer = SpreadPlacer(revision, table, now, affinity_filter)
-    placed: list[Placed] = []
+    placed: list[PlacementResult] = []
     for number, task in enumerate(tasks):
         node_id = placer.place(task)
         if not node_id:
-            reason = refusals.note(revision, affinity_filter)
+            reason = refusals.record_refusal(revision, affinity_filter)
             placed += [(unplaced, "", reason) for unplaced in tasks[number:]]
             break
         placed.append((task, node_id, ""))

@@ -446,11 +446,11 @@ def _data_node_refusal(
     is_stopping = last is not None and holds_resources(last) and not last.is_wanted
     old_revision = snapshot.revision_of(last) if last is not None and is_stopping else None
     if last is None or old_revision is None:
-        reason = refusal(info, revision, affinity_filter, is_tied=True)
+        reason = refusal(info, revision, affinity_filter, is_bound_to_node=True)
     else:
         # The old task is stopping and the new one starts only afterwards, so it can use the old one's capacity.
-        table.lift(last, old_revision)
-        reason = refusal(info, revision, affinity_filter, is_tied=True)
+        table.take_off_node(last, old_revision)
+        reason = refusal(info, revision, affinity_filter, is_bound_to_node=True)
         table.put_back(last, old_revision)
     if not reason and is_stopping and task.desired_state >= TaskState.RUNNING:
         # The old task was lost with its node and may still be running there. Two tasks must never use the same data.

@@ -147,7 +147,7 @@ class WriterTable:
             return ExclusiveFilter(self, claims)
         return None
 
-    def rivals(self, claim: Claim, node_id: str) -> Iterator[Writer]:
+    def competing_writers(self, claim: Claim, node_id: str) -> Iterator[Writer]:
         """Yield the tasks that write the storage that this claim would give a task on this node access to."""
         if claim.scope is Scope.CLUSTER:
             ids = self._index.get(("all" if claim.is_exclusive else "exclusive", claim.key))
@@ -227,7 +227,7 @@ class ExclusiveFilter:
         if EXCLUSIVE_MOUNTS not in node.description.features and any(claim.is_exclusive for claim in self._claims):
             return AGENT_TOO_OLD
         for claim in self._claims:
-            for holder in self._table.rivals(claim, node.id):
+            for holder in self._table.competing_writers(claim, node.id):
                 blocked = blocking_claim(Writer("", "", 0, (claim,)), holder)
                 if blocked is not None and blocked.is_exclusive:
                     return str(ReasonCode.EXCLUSIVE_MOUNT.of(storage=blocked.label, owner=holder.service))

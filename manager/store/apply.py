@@ -20,7 +20,7 @@ from immutables import Map
 
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
-from pyswarm.manager.store.digest import combined, schema_hash, tally
+from pyswarm.manager.store.digest import combined_digest, schema_hash, tally
 from pyswarm.manager.store.formats import ManagerTooOld, check_readable
 from pyswarm.manager.store.kinds import KINDS, Kind
 from pyswarm.manager.store.snapshot import Snapshot
@@ -242,7 +242,7 @@ def state_digest(state: State, objects_tally: int | None = None) -> str:
     """
     if objects_tally is None:
         objects_tally = tally(state_objects(state))
-    return combined(state.view.version, objects_tally, state_writers(state))
+    return combined_digest(state.view.version, objects_tally, state_writers(state))
 
 
 def state_objects(state: State) -> Iterable[Object]:

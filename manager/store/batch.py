@@ -57,7 +57,7 @@ class BatchOutcome(Struct, frozen=True):
     """The result of a write in parts: the highest version written (0 for none), and the parts that conflicted."""
 
     version: int
-    overtaken: tuple[ConflictedPart, ...] = ()
+    conflicted_parts: tuple[ConflictedPart, ...] = ()
 
 
 def parts(

@@ -50,7 +50,7 @@ def tally(objects: Iterable[Object]) -> int:
     return sum(map(fingerprint, objects)) & TALLY_MASK
 
 
-def combined(version: int, objects_tally: int, records: Iterable[Struct]) -> str:
+def combined_digest(version: int, objects_tally: int, records: Iterable[Struct]) -> str:
     """Return a hexadecimal hash of a version, the tally of its objects, and the given records in order."""
     hasher = hashlib.sha256(_encoder.encode((version, objects_tally.to_bytes(TALLY_BITS // 8, "big"))))
     for record in records:

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from pyswarm.manager.store.changes import Change, Delete, Expect
-from pyswarm.manager.store.kinds import KIND_NAMED, KINDS
+from pyswarm.manager.store.kinds import KINDS, KINDS_BY_NAME
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.fields import name_finder
@@ -136,7 +136,7 @@ def check_writable(changes: Iterable[Change], snapshot: Snapshot) -> None:
     new_names = frozenset(name for name, since in SINCE.items() if since > cluster.format)
     for change in changes:
         if isinstance(change, (Delete, Expect)):  # they hold no record, only the name of its kind
-            used: Iterable[str] = new_names & {KIND_NAMED[change.kind].record.__name__}
+            used: Iterable[str] = new_names & {KINDS_BY_NAME[change.kind].record.__name__}
         else:
             used = name_finder(type(change), new_names)(change)
         for name in used:

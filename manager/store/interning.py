@@ -64,12 +64,12 @@ def _intern(part: S) -> S:
     return _parts.setdefault(key, part)  # type: ignore[return-value]  # the key names the type
 
 
-def intern_strings(task: Task, version: int, *, old: Task | None, node_id: str, like: Task | None) -> Task:
+def intern_strings(task: Task, version: int, *, old: Task | None, node_id: str, sibling: Task | None) -> Task:
     """Return the task at `version`, reusing the id strings of `old`, which it replaces, and the interned `node_id`.
 
-    `like` is another task of the same entry; tasks that are assigned or created together often have the same status.
+    `sibling` is another task of the same entry; tasks that are assigned or created together often have the same status.
     """
-    status = like.status if like is not None and like.status == task.status else task.status
+    status = sibling.status if sibling is not None and sibling.status == task.status else task.status
     if status.listeners is not None:
         status = replace(status, listeners=_intern(status.listeners))
     if status.reason is not None and status is task.status:

@@ -94,7 +94,7 @@ class Index(NamedTuple):
     is_count: bool = False
 
 
-class ManyIndex(NamedTuple):
+class MultiIndex(NamedTuple):
     """A multi-valued index of object ids by each string that `keys` returns. Watch selectors cannot use it."""
 
     by: By
@@ -121,10 +121,10 @@ class StoredKind(NamedTuple):
     name_of: Callable[[Any], str] | None = None
     """Returns an object's name, for kinds with case-insensitively unique names; "" means no name."""
     indexes: tuple[Index, ...] = ()
-    many_indexes: tuple[ManyIndex, ...] = ()
+    multi_indexes: tuple[MultiIndex, ...] = ()
     ordered_by: Callable[[Any], object] | None = None
     """Returns the part of the sort key that can change while the object stays in its group."""
-    sharing: Callable[[Any, Find], Any] | None = None
+    intern_parts: Callable[[Any, Find], Any] | None = None
     """Returns the object with its common parts deduplicated (interning.py)."""
     claims: Claims | None = None
     is_single: bool = False
@@ -265,7 +265,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         Node,
         # Raft members are few, however many nodes there are.
         indexes=(Index("consensus", lambda node: "member" if node.manager_status is not None else ""),),
-        many_indexes=(ManyIndex("volume", _volumes_taken_over),),
+        multi_indexes=(MultiIndex("volume", _volumes_taken_over),),
     ),
     StoredKind(
         "network",
@@ -285,13 +285,13 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         Service,
         name_of=_spec_name,
         indexes=(Index("routed", lambda service: YES if service.spec.endpoint_spec.routes else ""),),
-        many_indexes=(
-            ManyIndex("port", _published_port_keys),
-            ManyIndex("payload", _payload_ids),
-            ManyIndex("network", _network_ids),
-            ManyIndex("volume", _storage_written),
+        multi_indexes=(
+            MultiIndex("port", _published_port_keys),
+            MultiIndex("payload", _payload_ids),
+            MultiIndex("network", _network_ids),
+            MultiIndex("volume", _storage_written),
         ),
-        sharing=lambda service, _: intern_spec(service),
+        intern_parts=lambda service, _: intern_spec(service),
         claims=Claims(
             attrgetter("virtual_addresses"), lambda service: tuple([vip.address for vip in service.virtual_addresses])
         ),
@@ -300,8 +300,8 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "revision",
         Revision,
         indexes=(Index("service", attrgetter("service_id")),),
-        many_indexes=(ManyIndex("network", _network_ids), ManyIndex("volume", _volumes_mounted)),
-        sharing=lambda revision, find: intern_template(revision, find("service", revision.service_id)),
+        multi_indexes=(MultiIndex("network", _network_ids), MultiIndex("volume", _volumes_mounted)),
+        intern_parts=lambda revision, find: intern_template(revision, find("service", revision.service_id)),
     ),
     StoredKind(
         "task",
@@ -321,7 +321,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "home",
         VolumeHome,
         indexes=(Index("node", attrgetter("node_id")),),
-        many_indexes=(ManyIndex("volume", _volumes_at_location),),
+        multi_indexes=(MultiIndex("volume", _volumes_at_location),),
         since=2,
     ),
     StoredKind(
@@ -335,17 +335,17 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "image",
         ClusterImage,
         indexes=(Index("base", attrgetter("name")), Index("digest", attrgetter("digest"))),
-        many_indexes=(ManyIndex("node", lambda image: frozenset(image.keepers)),),
+        multi_indexes=(MultiIndex("node", lambda image: frozenset(image.keepers)),),
         since=2,
     ),
-    StoredKind("user", User, name_of=_spec_name, many_indexes=(ManyIndex("digest", _credential_digests),), since=3),
+    StoredKind("user", User, name_of=_spec_name, multi_indexes=(MultiIndex("digest", _credential_digests),), since=3),
     StoredKind("scale", Scale, since=3),
     StoredKind("target", BackupTarget, since=3),
     StoredKind(
         "volume",
         ManagedVolume,
         indexes=(Index("volume", attrgetter("name")),),
-        many_indexes=(ManyIndex("node", nodes_with_data),),
+        multi_indexes=(MultiIndex("node", nodes_with_data),),
         since=3,
     ),
     StoredKind(
@@ -355,17 +355,20 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("running", lambda operation: "" if operation.is_finished else YES),
             Index("base", _source_volume_id),
         ),
-        many_indexes=(ManyIndex("node", _active_node_ids), ManyIndex("volume", _volumes_in_progress)),
+        multi_indexes=(MultiIndex("node", _active_node_ids), MultiIndex("volume", _volumes_in_progress)),
         since=3,
     ),
     StoredKind("proxy", Proxy, is_single=True, since=3),
     StoredKind("certificate", HostCertificate, since=3),
     StoredKind("owner", VolumeOwner, indexes=(Index("base", _text_before_placeholder),), since=4),
     StoredKind(
-        "removed_user", RemovedUser, many_indexes=(ManyIndex("digest", lambda user: frozenset(user.key_ids)),), since=4
+        "removed_user",
+        RemovedUser,
+        multi_indexes=(MultiIndex("digest", lambda user: frozenset(user.key_ids)),),
+        since=4,
     ),
 )
 """In serialization order: an object comes after those that it refers to."""
 
-KIND_NAMED: Final[Mapping[str, StoredKind]] = {kind.name: kind for kind in KINDS}
+KINDS_BY_NAME: Final[Mapping[str, StoredKind]] = {kind.name: kind for kind in KINDS}
 KIND_OF: Final[Mapping[type, StoredKind]] = {kind.record: kind for kind in KINDS}

@@ -15,7 +15,7 @@ from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.objects import Object
 
-BEHIND_MAX: Final = 131_072
+UNHASHED_MAX: Final = 131_072
 """The maximum number of changed objects that wait to be hashed: about 50 MiB."""
 
 
@@ -34,9 +34,9 @@ class RunningTally:
 
     def __init__(self, objects_tally: int = 0) -> None:
         self.value = objects_tally
-        self.behind = 0
+        self.unhashed_count = 0
         """How many changed objects are not in `value` yet."""
-        self.wanted = 0
+        self.pending_checkpoints = 0
         """How many states wait for their tally."""
         self._closed: deque[_Interval] = deque()
         self._open = _Interval()
@@ -48,28 +48,28 @@ class RunningTally:
         old_count = sum(map(len, before.values()))
         for event in events:
             before[event.kind].setdefault(event.object.id, event.old)
-        self.behind += sum(map(len, before.values())) - old_count
+        self.unhashed_count += sum(map(len, before.values())) - old_count
         interval.state = state
         if is_wanted:
             interval.is_wanted = True
-            self.wanted += 1
+            self.pending_checkpoints += 1
             self._close()
 
     def count(self, objects_max: int) -> list[tuple[State, int]]:
         """Hash up to `objects_max` changed objects; return the wanted states that were reached, with their tallies."""
         results: list[tuple[State, int]] = []
-        target = max(0, self.behind - objects_max)
-        while self._closed or self.behind > target:
+        target = max(0, self.unhashed_count - objects_max)
+        while self._closed or self.unhashed_count > target:
             if not self._closed:
                 self._close()
             interval = self._closed[0]
             for kind, before in interval.before.items():
-                self._hash(kind, before, interval.state, min(len(before), self.behind - target))
+                self._hash(kind, before, interval.state, min(len(before), self.unhashed_count - target))
             if any(interval.before.values()):
                 break
             self._closed.popleft()
             if interval.is_wanted:
-                self.wanted -= 1
+                self.pending_checkpoints -= 1
                 results.append((interval.state, self.value))
         return results
 
@@ -84,4 +84,4 @@ class RunningTally:
         removed = tally([old for _, old in changed if old is not None])
         added = tally([new for id, _ in changed if (new := find(id)) is not None])
         self.value = (self.value + added - removed) & TALLY_MASK
-        self.behind -= count
+        self.unhashed_count -= count

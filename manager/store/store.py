@@ -30,7 +30,7 @@ from pyswarm.manager.store.digest import schema_hash, tally
 from pyswarm.manager.store.fanout import Fanout, Selector, select
 from pyswarm.manager.store.gc_tuning import collect_young, split_for_freeing
 from pyswarm.manager.store.kinds import KINDS, Kind
-from pyswarm.manager.store.running_tally import BEHIND_MAX, RunningTally
+from pyswarm.manager.store.running_tally import UNHASHED_MAX, RunningTally
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.snapshot_codec import decode_state_chunks, encode_state_chunks
 from pyswarm.manager.store.transition import Event
@@ -156,7 +156,7 @@ class Store:
     def digest(self) -> str:
         """Return a hash of the state, equal on all managers at the same version. Only changed objects are hashed."""
         with self._lock:
-            self._count(self._tally.behind)
+            self._count(self._tally.unhashed_count)
             return state_digest(self._state, self._tally.value)
 
     def checkpoints(self) -> tuple[Checkpoint, ...]:
@@ -169,9 +169,9 @@ class Store:
     def prepare_checkpoints(self) -> bool:
         """Do a few milliseconds of the hashing that `checkpoints` needs; return whether more remains."""
         with self._lock:
-            if self._tally.wanted:
+            if self._tally.pending_checkpoints:
                 self._count(TALLY_BATCH_SIZE)
-            return self._tally.wanted > 0
+            return self._tally.pending_checkpoints > 0
 
     def _count(self, objects_max: int) -> None:
         for state, objects_tally in self._tally.count(objects_max):
@@ -188,7 +188,7 @@ class Store:
                 self._audit.append(audit_payload_of(payload), first_number=old_audit_count + 1, index=index)
             self._state = state
             self._tally.record(events, state, is_wanted=self._checkpoints.is_due(old_version, index))
-            if self._tally.behind > BEHIND_MAX or self._tally.wanted > CHECKPOINTS_MAX:
+            if self._tally.unhashed_count > UNHASHED_MAX or self._tally.pending_checkpoints > CHECKPOINTS_MAX:
                 # Process twice as many as were added, so that the backlog shrinks.
                 self._count(2 * len(events))
             if events:

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from immutables import Map, MapMutation
 
 from pyswarm.manager.store.groups import CountsDraft, GroupsDraft, Move
-from pyswarm.manager.store.kinds import KINDS, By, Claims, Index, Kind, ManyIndex, StoredKind, name_key
+from pyswarm.manager.store.kinds import KINDS, By, Claims, Index, Kind, MultiIndex, StoredKind, name_key
 from pyswarm.proto.model.objects import Object
 
 T = TypeVar("T")
@@ -28,7 +28,7 @@ class _Layout(NamedTuple):
     ids: int
     """Ids by name key; always empty for a kind whose names are not unique."""
     indexes: tuple[tuple[Index, int], ...]
-    many_indexes: tuple[tuple[ManyIndex, int], ...]
+    multi_indexes: tuple[tuple[MultiIndex, int], ...]
 
 
 def _layouts() -> Iterator[_Layout]:
@@ -39,14 +39,14 @@ def _layouts() -> Iterator[_Layout]:
             next(positions),
             next(positions),
             tuple([(index, next(positions)) for index in kind.indexes]),
-            tuple([(index, next(positions)) for index in kind.many_indexes]),
+            tuple([(index, next(positions)) for index in kind.multi_indexes]),
         )
 
 
 _LAYOUTS: Final[Mapping[type, _Layout]] = {layout.kind.record: layout for layout in _layouts()}
 _LAYOUT_NAMED: Final[Mapping[Kind, _Layout]] = {layout.kind.name: layout for layout in _LAYOUTS.values()}
 
-HOLDERS: Final = sum(2 + len(kind.indexes) + len(kind.many_indexes) for kind in KINDS)
+HOLDERS: Final = sum(2 + len(kind.indexes) + len(kind.multi_indexes) for kind in KINDS)
 """The position in `Tables` of the map from address or subnet to holder id, after the maps of all kinds."""
 
 
@@ -58,14 +58,14 @@ def position_of(kind: Kind) -> int:
 def positions_of(kind: Kind) -> range:
     """Return the positions in `Tables` of a kind's objects, names and indexes."""
     layout = _LAYOUT_NAMED[kind]
-    return range(layout.objects, layout.objects + 2 + len(layout.indexes) + len(layout.many_indexes))
+    return range(layout.objects, layout.objects + 2 + len(layout.indexes) + len(layout.multi_indexes))
 
 
 def position_of_index(kind: Kind, by: By) -> int:
     """Return the position in `Tables` of an index, which maps each key to a group of ids or a count."""
     layout = _LAYOUT_NAMED[kind]
     positions: dict[By, int] = {index.by: position for index, position in layout.indexes}
-    return (positions | {index.by: position for index, position in layout.many_indexes})[by]
+    return (positions | {index.by: position for index, position in layout.multi_indexes})[by]
 
 
 class Tables(tuple[Map[str, Any], ...]):
@@ -109,8 +109,8 @@ class Draft:
         """
         layout = _LAYOUTS[type(objects[0])]
         table, ids = self._open(layout.objects), [object.id for object in objects]
-        if (sharing := layout.kind.sharing) is not None:
-            objects = [sharing(object, self._find) for object in objects]
+        if (intern_parts := layout.kind.intern_parts) is not None:
+            objects = [intern_parts(object, self._find) for object in objects]
         for object in objects:
             table[object.id] = object
         self._update_indexes(layout, ids, before, objects)
@@ -157,8 +157,8 @@ class Draft:
             old_keys, new_keys = _column(index.key, before, ""), _column(index.key, after, "")
             if old_keys != new_keys:
                 self._open_index(position, is_count=index.is_count).move(zip(ids, old_keys, new_keys, strict=True))
-        for many_index, position in layout.many_indexes:
-            old_sets, new_sets = _column(many_index.keys, before, _NO_KEYS), _column(many_index.keys, after, _NO_KEYS)
+        for multi_index, position in layout.multi_indexes:
+            old_sets, new_sets = _column(multi_index.keys, before, _NO_KEYS), _column(multi_index.keys, after, _NO_KEYS)
             if old_sets != new_sets:
                 self._open_index(position).move(_moves(ids, old_sets, new_sets))
         if (claims := kind.claims) is not None:

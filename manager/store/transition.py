@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
 from pyswarm.manager.store.interning import intern_strings
-from pyswarm.manager.store.kinds import KIND_NAMED, KIND_OF, Kind, name_key
+from pyswarm.manager.store.kinds import KIND_OF, KINDS_BY_NAME, Kind, name_key
 from pyswarm.manager.store.tables import Draft, Tables, position_of
 from pyswarm.proto.model.objects import Object, Task
 
@@ -24,7 +24,7 @@ Action = Literal["create", "update", "delete"]
 
 _NODES, _TASKS = position_of("node"), position_of("task")
 _KIND_AND_ACTION: Final = attrgetter("kind", "action")
-_NAMED: Final = frozenset(kind.name for kind in KIND_NAMED.values() if kind.name_of is not None)
+_NAMED: Final = frozenset(kind.name for kind in KINDS_BY_NAME.values() if kind.name_of is not None)
 
 
 class Event(Struct, frozen=True, gc=False):
@@ -86,7 +86,7 @@ def _events(before: Tables, changes: Sequence[Change], version: int) -> tuple[Ev
             if old is None or old.version != update.version:
                 raise _version_conflict("task", update, old)
             node_id = old.node_id if old.node_id == update.node_id else _node_id(before, update, task)
-            task = intern_strings(update, version, old=old, node_id=node_id, like=task)
+            task = intern_strings(update, version, old=old, node_id=node_id, sibling=task)
             events.append(Event("update", "task", task, old))
         elif (event := _event(before, change, version, task)) is not None:
             events.append(event)
@@ -138,7 +138,7 @@ def _create(before: Tables, object: Object, version: int, previous_task: Task | 
     if isinstance(object, Task):
         node_id = _node_id(before, object, previous_task)
         return Event(
-            "create", kind, intern_strings(object, version, old=None, node_id=node_id, like=previous_task), None
+            "create", kind, intern_strings(object, version, old=None, node_id=node_id, sibling=previous_task), None
         )
     return Event("create", kind, replace(object, version=version), None)
 
@@ -172,7 +172,7 @@ def _refuse_taken_names(before: Tables, events: tuple[Event, ...]) -> None:
     written = {(e.kind, e.object.id) for e in events}
     claimed: dict[tuple[Kind, str], str] = {}
     for event in events:
-        kind, name_of = event.kind, KIND_NAMED[event.kind].name_of
+        kind, name_of = event.kind, KINDS_BY_NAME[event.kind].name_of
         if name_of is None or event.action == "delete" or not (name := name_of(event.object)):
             continue
         key = name_key(name)

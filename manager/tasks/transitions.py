@@ -32,7 +32,7 @@ OWNER: dict[TaskState, Actor] = {
 }
 """The only component that may move a task out of each state. Terminal states are final."""
 
-REACH: dict[Actor, frozenset[TaskState]] = {
+TARGET_STATES: dict[Actor, frozenset[TaskState]] = {
     Actor.ORCHESTRATOR: frozenset({TaskState.PENDING}),
     Actor.SCHEDULER: frozenset({TaskState.PENDING, TaskState.ASSIGNED}),
     Actor.AGENT: frozenset(
@@ -55,7 +55,7 @@ REACH: dict[Actor, frozenset[TaskState]] = {
 
 _TRANSITIONS = frozenset(
     (current, target, actor)
-    for actor, targets in REACH.items()
+    for actor, targets in TARGET_STATES.items()
     for target in targets
     for current, owner in OWNER.items()
     if target >= current and actor in (owner, Actor.REAPER)
@@ -76,7 +76,7 @@ def observe(task: Task, status: TaskStatus, *, by: Actor, node_id: str | None = 
     return replace(task, status=status) if node_id is None else replace(task, status=status, node_id=node_id)
 
 
-def desire(task: Task, state: TaskState, why: str = "", reason: StateReason | None = None) -> Task:
+def with_desired_state(task: Task, state: TaskState, why: str = "", reason: StateReason | None = None) -> Task:
     """Return the task with a desired state at least as high as `state`: the desired state never decreases.
 
     `why` and its structured form `reason` are recorded as the stop reason, unless the task already has one.

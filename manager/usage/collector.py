@@ -16,7 +16,7 @@ from pyswarm.manager.time_slices import run_sliced
 from pyswarm.manager.usage.history import STEP_SECONDS, History
 from pyswarm.manager.usage.oom_kills import OomKillCounter
 from pyswarm.manager.usage.port import MeanUsage
-from pyswarm.manager.usage.samples import Moment, Received
+from pyswarm.manager.usage.samples import EvaluationTime, ReceivedSample
 from pyswarm.manager.usage.summary import ServiceSummary, Steps, Summary, summarize
 
 log = get_logger(__name__)
@@ -35,14 +35,16 @@ class UsageCollector:
         self._clock = clock
         self._heartbeat_period_seconds = heartbeat_period_seconds
         self._started_at = clock.monotonic()
-        self._samples: dict[str, Received] = {}
+        self._samples: dict[str, ReceivedSample] = {}
         self._summary: Summary | None = None
         self._summing = asyncio.Lock()
         self._invalid_node_ids: set[str] = set()
 
     def receive(self, node_id: str, packed: bytes) -> None:
         """Store a node's serialized `NodeSample`. An oversized one is stored as b"", which counts as malformed."""
-        self._samples[node_id] = Received(packed if len(packed) <= SAMPLE_BYTES_MAX else b"", self._clock.monotonic())
+        self._samples[node_id] = ReceivedSample(
+            packed if len(packed) <= SAMPLE_BYTES_MAX else b"", self._clock.monotonic()
+        )
 
     async def run(self) -> None:
         """Record the history until cancelled."""
@@ -60,7 +62,7 @@ class UsageCollector:
             reuse_seconds = min(snapshot.count("task") * REUSE_SECONDS_PER_TASK, period_seconds)
             if self._summary is None or now - self._summary.moment.monotonic >= reuse_seconds:
                 self._summary = None  # free the old summary first, or two would be in memory
-                moment = Moment(self._clock.now(), now, now - self._started_at, period_seconds)
+                moment = EvaluationTime(self._clock.now(), now, now - self._started_at, period_seconds)
                 summary = await run_sliced(summarize(snapshot, self._samples, moment), self._clock)
                 await run_sliced(self.oom_kills.count(snapshot, summary), self._clock)
                 for node_id in summary.invalid_node_ids - self._invalid_node_ids:

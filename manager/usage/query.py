@@ -52,7 +52,7 @@ def find_named(
         )
     named_services, named_nodes = [], []
     for name in services:
-        named_services.append(one_service(snapshot, name, rights.shows))
+        named_services.append(one_service(snapshot, name, rights.can_see))
         yield
     for name in nodes:
         named_nodes.append(one_node(snapshot, name))
@@ -91,7 +91,7 @@ class UsageQuery:
         self._node_ids = frozenset(node.id for node in named_nodes)
         services = []
         for service in {s.id: s for s in named_services}.values() or tables.of("service").values():
-            if self._rights.shows(service) and request.stack in ("", service.stack):
+            if self._rights.can_see(service) and request.stack in ("", service.stack):
                 services.append(service)
             yield
         services.sort(key=lambda service: service.spec.name.casefold())
@@ -178,7 +178,7 @@ class UsageQuery:
         """Return by node id how many running tasks belong to the caller's stacks."""
         counts: Counter[str] = Counter()
         for service in self._snapshot.tables.of("service").values():
-            tasks = self._tasks_of(service) if self._rights.shows(service) else _NO_TASKS
+            tasks = self._tasks_of(service) if self._rights.can_see(service) else _NO_TASKS
             for task in (*tasks.sampled, *tasks.missing):
                 counts[task.node_id] += 1
                 yield

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from pyswarm.common.rules.agent_features import USAGE_SAMPLES
-from pyswarm.common.usage_rows import FIGURE_MAX, ROW_BYTES, are_valid_rows
+from pyswarm.common.usage_rows import METRIC_MAX, ROW_BYTES, are_valid_rows
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import usage_pb2 as pb
@@ -16,14 +16,14 @@ RECENT_PERIODS: Final = 3
 _DOWN: Final = (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
-class Received(NamedTuple):
+class ReceivedSample(NamedTuple):
     """A serialized `NodeSample`, and the monotonic time of its arrival."""
 
     packed: bytes
     at: float
 
 
-class Moment(NamedTuple):
+class EvaluationTime(NamedTuple):
     """The time at which samples are evaluated. `leading_seconds` is how long this leader has been collecting them."""
 
     wall: float
@@ -45,7 +45,7 @@ class Sample(NamedTuple):
     rows: bytes
 
 
-def is_usable(node: Node, received: Received, moment: Moment) -> bool:
+def is_usable(node: Node, received: ReceivedSample, moment: EvaluationTime) -> bool:
     return node.status.state not in _DOWN and moment.monotonic - received.at <= moment.recent_seconds
 
 
@@ -62,8 +62,8 @@ def decode_sample(packed: bytes) -> Sample | None:
     pressure, disk = machine.pressure, machine.disk
     # Written so that NaN fails.
     if not (
-        0 <= machine.cpu_cores <= FIGURE_MAX
-        and 0 <= message.mean_cpu_cores <= FIGURE_MAX
+        0 <= machine.cpu_cores <= METRIC_MAX
+        and 0 <= message.mean_cpu_cores <= METRIC_MAX
         and 0 <= pressure.cpu <= 1
         and 0 <= pressure.memory <= 1
         and 0 <= pressure.io <= 1
@@ -77,7 +77,9 @@ def decode_sample(packed: bytes) -> Sample | None:
     return Sample(machine_copy, message.mean_cpu_cores, offsets, rows)
 
 
-def why_node_is_missing(node: Node, received: Received | None, moment: Moment) -> pb.MissingReason.ValueType:
+def why_node_is_missing(
+    node: Node, received: ReceivedSample | None, moment: EvaluationTime
+) -> pb.MissingReason.ValueType:
     """Return why a node has no usable sample."""
     if node.status.state in _DOWN:
         return pb.MISSING_REASON_NODE_DOWN

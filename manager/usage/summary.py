@@ -11,7 +11,14 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from pyswarm.common.usage_rows import ROW_BYTES, TaskRow, unpack_columns
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.usage.samples import Moment, Received, Sample, decode_sample, is_usable, why_node_is_missing
+from pyswarm.manager.usage.samples import (
+    EvaluationTime,
+    ReceivedSample,
+    Sample,
+    decode_sample,
+    is_usable,
+    why_node_is_missing,
+)
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import reservations_of
 from pyswarm.proto.model.states import TaskState
@@ -61,7 +68,7 @@ class NodeSummary(NamedTuple):
 class Summary:
     """Not changed once `summarize` has returned it. A service without tasks has no entry."""
 
-    moment: Moment
+    moment: EvaluationTime
     services: dict[str, ServiceSummary] = field(default_factory=dict)
     nodes: dict[str, NodeSummary] = field(default_factory=dict)
     invalid_node_ids: set[str] = field(default_factory=set)
@@ -76,7 +83,7 @@ class Summary:
         return pb.MISSING_REASON_PENDING if is_new else pb.MISSING_REASON_STALE
 
 
-def summarize(snapshot: Snapshot, samples: Mapping[str, Received], moment: Moment) -> Steps[Summary]:
+def summarize(snapshot: Snapshot, samples: Mapping[str, ReceivedSample], moment: EvaluationTime) -> Steps[Summary]:
     summary = Summary(moment)
     for node in snapshot.tables.of("node").values():
         _add_node(summary, snapshot, node, samples.get(node.id))
@@ -86,7 +93,7 @@ def summarize(snapshot: Snapshot, samples: Mapping[str, Received], moment: Momen
     return summary
 
 
-def _add_node(summary: Summary, snapshot: Snapshot, node: Node, received: Received | None) -> None:
+def _add_node(summary: Summary, snapshot: Snapshot, node: Node, received: ReceivedSample | None) -> None:
     sample = None
     if received is not None and is_usable(node, received, summary.moment):
         sample = decode_sample(received.packed)

@@ -21,7 +21,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_drained, is_lost, satisfies
 from pyswarm.manager.volumes.cluster.builders import start_move
 from pyswarm.manager.volumes.cluster.state import cluster_of, is_healthy, with_cluster
-from pyswarm.manager.volumes.cluster_nodes import NO_FIGURES, ClusterNodes, retry_at
+from pyswarm.manager.volumes.cluster_nodes import NO_SIZES, ClusterNodes, retry_at
 from pyswarm.manager.volumes.schedule import RECORDS_PER_PLAN_MAX
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import NodeState, TaskState
@@ -40,8 +40,8 @@ def plan_automatic_moves(
     *,
     now: float,
     new_id: Callable[[], str],
-    available_bytes: Mapping[str, int] = NO_FIGURES,
-    used_bytes: Mapping[str, int] = NO_FIGURES,
+    available_bytes: Mapping[str, int] = NO_SIZES,
+    used_bytes: Mapping[str, int] = NO_SIZES,
 ) -> Plan:
     nodes = ClusterNodes(snapshot, available_bytes=available_bytes, used_bytes=used_bytes)
     planner, plan = _MovePlanner(snapshot, nodes, now, new_id), Plan()

@@ -26,7 +26,9 @@ def check_may_read_files(rights: Rights, snapshot: Snapshot, volume: TargetVolum
     else:
         container = ContainerSpec("reader", mounts=(Mount(MountType.VOLUME, volume.name, "/data", read_only=True),))
         reader = Service("", spec=ServiceSpec("reader", task_template=TaskSpec(container)))
-        reason = next((violation.message for violation in ServiceRules(rights, snapshot).of_write(None, reader)), "")
+        reason = next(
+            (violation.message for violation in ServiceRules(rights, snapshot).write_refusals(None, reader)), ""
+        )
     if reason:
         raise PermissionDenied(
             f"only an admin may read the files in the backups of volume {volume.name}: {reason}",

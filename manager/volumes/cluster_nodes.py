@@ -10,7 +10,7 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.common.values.units import format_bytes
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.scheduler.anti_affinity import label_value
 from pyswarm.manager.scheduler.cluster_placement import local_data_nodes
@@ -26,7 +26,7 @@ from pyswarm.proto.model.objects import Node, Revision, Task, revision_id
 from pyswarm.proto.model.states import Availability, NodeState, PlacementStrategy
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeOperation
 
-NO_FIGURES: Final[Mapping[str, int]] = MappingProxyType({})
+NO_SIZES: Final[Mapping[str, int]] = MappingProxyType({})
 
 RETRY_SECONDS_MIN: Final = 5.0
 RETRY_SECONDS_MAX: Final = 300.0
@@ -46,8 +46,8 @@ class ClusterNodes:
         self,
         snapshot: Snapshot,
         *,
-        available_bytes: Mapping[str, int] = NO_FIGURES,
-        used_bytes: Mapping[str, int] = NO_FIGURES,
+        available_bytes: Mapping[str, int] = NO_SIZES,
+        used_bytes: Mapping[str, int] = NO_SIZES,
     ) -> None:
         self.users = ClusterUsers(snapshot)
         self._snapshot, self._available_bytes, self._used_bytes = snapshot, available_bytes, used_bytes
@@ -124,19 +124,20 @@ class ClusterNodes:
             yield unready_state(node)
         users = self.active_users(volumes)
         for user in users:
-            spec, name = user.service.spec, shown(user.service.spec.name)
+            spec, name = user.service.spec, mask_names(user.service.spec.name)
             if not satisfies(node, spec.task_template.placement.constraints):
                 yield f"cannot run tasks of service {name}: {CONSTRAINTS[0]}"
             # Data on a lost node must not keep a volume from being restored or failed over.
             local = [data for data in self.local_data(user) if not is_lost(self._snapshot.node(data.node_id))]
             if local and all(data.node_id != node.id for data in local):
-                yield f"lacks the `local` volume {shown(local[0].volume)} of service {name}, which must be moved first"
+                volume_name = mask_names(local[0].volume)
+                yield f"lacks the `local` volume {volume_name} of service {name}, which must be moved first"
         for revision in {user.service.id: self._revision(user) for user in users}.values():
             # A job's affinity is usually for the service that arrives together with the volumes.
             is_follower = len(users) > 1 and revision.service_id != _main_user(users).service.id
             affinities = None if is_follower else affinity_filter_for(self._snapshot, revision, self._table)
-            if reason := refusal(self._table.infos[node.id], revision, affinities, is_tied=True):
-                yield f"cannot run tasks of service {shown(revision.service_name)}: {reason}"
+            if reason := refusal(self._table.infos[node.id], revision, affinities, is_bound_to_node=True):
+                yield f"cannot run tasks of service {mask_names(revision.service_name)}: {reason}"
 
     def _load_function(self, volumes: Sequence[ManagedVolume]) -> Callable[[Node], tuple[float, ...]]:
         """Order nodes as the scheduler does for the volumes' service: by its strategy and spread preferences."""
@@ -184,7 +185,7 @@ class ClusterNodes:
         user, info = _main_user(users), table.infos[node_id]
         task = Task(f"{user.tasks[0].id}-expected", service_id=user.service.id, slot=user.slot)
         is_counted = task.id in table.booked or any(task.node_id == node_id for task in user.tasks)
-        if not is_counted and not refusal(info, self._revision(user), is_tied=True):
+        if not is_counted and not refusal(info, self._revision(user), is_bound_to_node=True):
             table.book(task, info, self._revision(user))
 
     def _expected_nodes(self) -> Iterator[tuple[ManagedVolume, str]]:

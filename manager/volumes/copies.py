@@ -28,7 +28,7 @@ def replacement_reason(kind: OperationKind, destination_name: str) -> StateReaso
     return _REPLACED_BY[kind].of(node=destination_name)
 
 
-def is_former_data(copy: VolumeCopy) -> bool:
+def is_replaced_data(copy: VolumeCopy) -> bool:
     """Whether the copy held the volume's live data until its `created_at`. Other copies have an unknown age."""
     return copy_origin(copy).code in _REPLACED_BY.values()
 

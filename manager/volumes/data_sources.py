@@ -21,7 +21,7 @@ from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.state import cluster_of, has_failed_primary, with_cluster
-from pyswarm.manager.volumes.copies import is_former_data, name_of_node, was_left_by_move
+from pyswarm.manager.volumes.copies import is_replaced_data, name_of_node, was_left_by_move
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import (
@@ -208,7 +208,7 @@ def _standby_source(snapshot: Snapshot, volume: ManagedVolume, standby_at: float
 def _copy_sources(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSource]:
     """Yield the newest copy that can be restored now, and before it a newer one whose node is down."""
     has_unreachable = False
-    for copy in sorted(filter(is_former_data, volume.copies), key=lambda copy: -copy.created_at):
+    for copy in sorted(filter(is_replaced_data, volume.copies), key=lambda copy: -copy.created_at):
         node = snapshot.node(copy.node_id)
         is_on_volume_node = copy.node_id == volume.node_id
         # If a healthy cluster volume was restored, the user meant to abandon its previous data.

@@ -105,7 +105,7 @@ class _VolumeLoop:
         from pyswarm.manager.volumes.cluster.snapshots import plan_snapshots
         from pyswarm.manager.volumes.cluster.standbys import plan_standbys
         from pyswarm.manager.volumes.schedule import plan_schedule
-        from pyswarm.manager.volumes.transitions import prune_operations, tidy_volume
+        from pyswarm.manager.volumes.transitions import clean_up_volume, prune_operations
 
         yield partial(plan_schedule, new_id=self._entropy.new_id)
         yield partial(plan_snapshots, new_id=self._entropy.new_id)
@@ -113,7 +113,7 @@ class _VolumeLoop:
         yield partial(plan_standbys, pools=self._pools)
         for volume in snapshot.all(ManagedVolume):
             if volume.copies or volume.sealed_by:
-                yield partial(tidy_volume, volume_id=volume.id)
+                yield partial(clean_up_volume, volume_id=volume.id)
             if volume.cluster is not None:
                 yield partial(maintain_volume, volume_id=volume.id, pools=self._pools)
 

@@ -20,7 +20,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.builders import start_create, with_options
 from pyswarm.manager.volumes.cluster.pools import GRACE_SECONDS, PoolReports
 from pyswarm.manager.volumes.cluster.state import cluster_of, current_operation, is_new, with_cluster
-from pyswarm.manager.volumes.cluster_nodes import NO_FIGURES, ClusterNodes, retry_at
+from pyswarm.manager.volumes.cluster_nodes import NO_SIZES, ClusterNodes, retry_at
 from pyswarm.proto.model.objects import Node, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState, TaskState
@@ -42,8 +42,8 @@ def plan_provisioning(
     *,
     now: float,
     new_id: Callable[[], str],
-    available_bytes: Mapping[str, int] = NO_FIGURES,
-    used_bytes: Mapping[str, int] = NO_FIGURES,
+    available_bytes: Mapping[str, int] = NO_SIZES,
+    used_bytes: Mapping[str, int] = NO_SIZES,
     pools: PoolReports | None = None,
 ) -> Plan:
     """Plan the creation of new volumes. A dry run passes no `pools`, and leaves the stored holds as they are."""

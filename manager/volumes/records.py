@@ -15,7 +15,7 @@ from pyswarm.manager.scheduler.volume_relocation import data_node
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.manager.volumes.cluster.state import current_operation, find_cluster_volume, restore_reading
+from pyswarm.manager.volumes.cluster.state import current_operation, find_cluster_volume, restore_reading_from
 from pyswarm.manager.volumes.data_sources import recovery_remedy
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import (
@@ -75,7 +75,7 @@ def write_of(snapshot: Snapshot, volume: ManagedVolume) -> Change:
 def operation_on(snapshot: Snapshot, name: str, node_id: str) -> VolumeOperation | None:
     """Return the unfinished operation that works on a node's volume, or that is bringing one of this name there."""
     if (volume := find_cluster_volume(snapshot, name)) is not None:
-        return current_operation(snapshot, volume) or restore_reading(snapshot, volume)
+        return current_operation(snapshot, volume) or restore_reading_from(snapshot, volume)
     record = find_record(snapshot, name, node_id)
     for operation in snapshot.found_by(VolumeOperation, "node", node_id):
         for part in operation.volumes:
@@ -139,7 +139,9 @@ def with_comparison(operation: VolumeOperation, standby_node_id: str) -> VolumeO
     return replace(operation, phase=OperationPhase.FETCHING, destination_node_id=standby_node_id)
 
 
-def starting(snapshot: Snapshot, operation: VolumeOperation, volumes: Sequence[ManagedVolume]) -> tuple[Change, ...]:
+def start_changes(
+    snapshot: Snapshot, operation: VolumeOperation, volumes: Sequence[ManagedVolume]
+) -> tuple[Change, ...]:
     """Return the changes that start an operation.
 
     Unchanged records are written too, so that two operations that were planned on the same snapshot conflict.

@@ -20,7 +20,7 @@ from pyswarm.manager.volumes.cluster.builders import NewId, start_move
 from pyswarm.manager.volumes.cluster.state import matching_snapshots
 from pyswarm.manager.volumes.jobs import MANUAL_BACKUP
 from pyswarm.manager.volumes.policies import labelled_volumes, with_policy
-from pyswarm.manager.volumes.records import new_operation, node_refusal, starting, with_comparison, write_of
+from pyswarm.manager.volumes.records import new_operation, node_refusal, start_changes, with_comparison, write_of
 from pyswarm.manager.volumes.sets import choose_destination, services_using
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import (
@@ -69,7 +69,7 @@ def back_up(
     is_live = is_live and volume.cluster is None
     operation = new_operation(OperationKind.BACKUP, new_id(), volumes, now=now)
     operation = replace(operation, target=target, is_live=is_live, reason=MANUAL_BACKUP)
-    return Plan(starting(snapshot, operation, volumes), why=f"a backup of volume {volume.name} was requested")
+    return Plan(start_changes(snapshot, operation, volumes), why=f"a backup of volume {volume.name} was requested")
 
 
 def verify(snapshot: Snapshot, volume: ManagedVolume, *, now: float, new_id: NewId) -> Plan:
@@ -93,7 +93,7 @@ def verify(snapshot: Snapshot, volume: ManagedVolume, *, now: float, new_id: New
                 remedy="Try again when the node is back or has been replaced, or turn the standby off.",
             )
         operation = with_comparison(operation, standby_id)
-    return Plan(starting(snapshot, operation, [volume]), why=f"a check of volume {volume.name} was requested")
+    return Plan(start_changes(snapshot, operation, [volume]), why=f"a check of volume {volume.name} was requested")
 
 
 def move(snapshot: Snapshot, volume: ManagedVolume, *, to_node: str, now: float, new_id: NewId) -> Plan:
@@ -127,7 +127,7 @@ def move(snapshot: Snapshot, volume: ManagedVolume, *, to_node: str, now: float,
         for part in operation.volumes
     ]
     operation = replace(operation, volumes=tuple(parts), destination_node_id=node_id)
-    return Plan(starting(snapshot, operation, volumes), why=why)
+    return Plan(start_changes(snapshot, operation, volumes), why=why)
 
 
 def discard(snapshot: Snapshot, volume: ManagedVolume, copy_id: str) -> Plan:

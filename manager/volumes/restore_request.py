@@ -22,7 +22,7 @@ from pyswarm.manager.volumes.cluster.state import (
     is_healthy,
 )
 from pyswarm.manager.volumes.data_sources import SourceKind, data_sources, is_unusable, newer_sources, recovery_remedy
-from pyswarm.manager.volumes.records import new_operation, part_of, starting
+from pyswarm.manager.volumes.records import new_operation, part_of, start_changes
 from pyswarm.manager.volumes.restore_origins import Origin, find_origin, matching_ids, restored_together
 from pyswarm.manager.volumes.sets import (
     choose_destination,
@@ -108,7 +108,7 @@ def _restore(
         destination_node_id=node_id,
         target=origin.target,
     )
-    return Plan(starting(snapshot, operation, volumes), why=why)
+    return Plan(start_changes(snapshot, operation, volumes), why=why)
 
 
 def unchanged_volumes(snapshot: Snapshot, volume: ManagedVolume, operation: VolumeOperation) -> list[str]:
@@ -155,7 +155,7 @@ def _restore_in_pool(
         replace(part, repository=source.repository, backup_id=source.backup_id, source_volume_id=source_id)
         for part, source in zip(operation.volumes, sources, strict=True)
     )
-    return starting(snapshot, replace(operation, volumes=parts, target=origin.target), restored)
+    return start_changes(snapshot, replace(operation, volumes=parts, target=origin.target), restored)
 
 
 def _is_ready(snapshot: Snapshot, node_id: str) -> bool:

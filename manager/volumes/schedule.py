@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.manager.volumes.cluster.state import is_usable, restore_reading
+from pyswarm.manager.volumes.cluster.state import is_usable, restore_reading_from
 from pyswarm.manager.volumes.health import DAY_SECONDS, last_success_at, next_backup_at
 from pyswarm.manager.volumes.policies import labelled_volumes, policy_changes
-from pyswarm.manager.volumes.records import new_operation, node_refusal, starting, with_comparison
+from pyswarm.manager.volumes.records import new_operation, node_refusal, start_changes, with_comparison
 from pyswarm.manager.volumes.sets import volume_set
 from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, OperationKind, VolumeOperation
 
@@ -70,7 +70,7 @@ def _plan_node(
     recheck_at = min((at for at in (*backup_at.values(), *verify_at.values()) if at > now), default=None)
     operations = snapshot.found_by(VolumeOperation, "node", node_id)
     busy = {part.volume_id for operation in operations for part in operation.volumes}
-    busy.update(vol.id for vol in volumes if vol.cluster is not None and restore_reading(snapshot, vol))
+    busy.update(vol.id for vol in volumes if vol.cluster is not None and restore_reading_from(snapshot, vol))
     due = sorted((vol for vol in volumes if backup_at[vol.id] <= now), key=lambda vol: backup_at[vol.id])
 
     if node_refusal(snapshot, volumes[0]) is not None:
@@ -94,7 +94,7 @@ def _plan_node(
                 standby_id = "" if volume.cluster is None else volume.cluster.standby_node_id
                 if kind is OperationKind.VERIFY and not is_lost(snapshot.node(standby_id)):
                     operation = with_comparison(operation, standby_id)
-                changes += starting(snapshot, operation, group)
+                changes += start_changes(snapshot, operation, group)
                 busy.update(vol.id for vol in group)
                 free_slots -= 1
     return Plan(tuple(changes), recheck_at, "backups or checks are due" if changes else "")

@@ -206,7 +206,7 @@ class _Destinations:
             if any(".Node." in volume for volume in volumes):
                 return f"service {name} has a .Node placeholder in a volume's name, which would not match on {subject}"
             revision = snapshot.revision(revision_id(service.id, service.spec_version))
-            if revision is not None and (reason := refusal(info, revision, is_tied=True)):
+            if revision is not None and (reason := refusal(info, revision, is_bound_to_node=True)):
                 return f"{subject} cannot run service {name}: {reason}"
         return ""
 

@@ -106,7 +106,7 @@ def plan_takeover(snapshot: Snapshot, node_id: str, decide: Callable[[Snapshot],
     """Plan a restore or a failover of a node's volumes.
 
     If the node is lost, its backups, verifications and snapshots in progress are failed in the same plan. `decide` must
-    return only the changes of `records.starting`: a new operation and its unchanged volume records.
+    return only the changes of `records.start_changes`: a new operation and its unchanged volume records.
     """
     failures = Plan()
     for operation in snapshot.found_by(VolumeOperation, "node", node_id) if is_lost(snapshot.node(node_id)) else ():
@@ -120,7 +120,7 @@ def plan_takeover(snapshot: Snapshot, node_id: str, decide: Callable[[Snapshot],
     return replace(plan, changes=(*changes, *failures.changes))
 
 
-def tidy_volume(snapshot: Snapshot, volume_id: str, *, now: float) -> Plan:
+def clean_up_volume(snapshot: Snapshot, volume_id: str, *, now: float) -> Plan:
     """Assign failed cleanup jobs again when they are due, and drop discarded copies on removed nodes.
 
     Other copies on removed nodes stay listed until the user discards them: the machine may still have the data.
@@ -133,9 +133,9 @@ def tidy_volume(snapshot: Snapshot, volume_id: str, *, now: float) -> Plan:
         for copy in volume.copies
         if copy.state is not CopyState.DISCARDING or snapshot.node(copy.node_id) is not None
     )
-    tidied = replace(volume, copies=copies, unseal_retry=clear_elapsed_delay(volume.unseal_retry, now))
-    if tidied != volume:
-        return Plan((write_after_cleanup(snapshot, tidied),), why=f"cleanup of volume {volume.name}")
+    cleaned = replace(volume, copies=copies, unseal_retry=clear_elapsed_delay(volume.unseal_retry, now))
+    if cleaned != volume:
+        return Plan((write_after_cleanup(snapshot, cleaned),), why=f"cleanup of volume {volume.name}")
     retries = [volume.unseal_retry, *[copy.retry for copy in copies]]
     return Plan(recheck_at=min((retry.not_before for retry in retries if retry.not_before), default=None))
 

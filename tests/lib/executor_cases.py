@@ -28,8 +28,10 @@ def case(function: Callable[[], None]) -> Callable[[], None]:
     return function
 
 
-def clone(program: Program, *descriptors: int, beside: int | None = None) -> Child:
-    return executor.clone(program.encode(), [*descriptors], into_cgroup=None, beside=beside, native=NATIVE)
+def clone(program: Program, *descriptors: int, pid_namespace: int | None = None) -> Child:
+    return executor.clone(
+        program.encode(), [*descriptors], into_cgroup=None, pid_namespace=pid_namespace, native=NATIVE
+    )
 
 
 def let_go(child: Child) -> bytes:
@@ -130,7 +132,7 @@ def nothing_happens_before_the_gate_is_opened_nor_when_it_is_closed() -> None:
 def waiting_once_more(*descriptors: int, others_from: int = 0) -> Child:
     w = Writer()
     w.call("write", REPORT_SLOT, w.block(READY), 1, label="say so")
-    w.call("read", GATE_SLOT, w.block(bytes(8)), 1, label="wait", least=1)
+    w.call("read", GATE_SLOT, w.block(bytes(8)), 1, label="wait", min_result=1)
     child = executor.clone(
         shell(w, "exit 4").encode(),
         [*descriptors],
@@ -264,7 +266,7 @@ def a_child_can_be_born_in_namespaces_of_its_own_or_among_those_of_another() -> 
     w = Writer()
     reader, writer = os.pipe2(os.O_CLOEXEC)
     w.call("dup3", Slot(0), 1, 0, label="stdout")
-    joined = clone(shell(w, "echo $$"), writer, beside=pidfd)
+    joined = clone(shell(w, "echo $$"), writer, pid_namespace=pidfd)
     assert let_go(joined) == b""
     assert ended(joined) == 0
     assert 2 <= int(os.read(reader, 100)) < 10

@@ -80,7 +80,7 @@ async def _run(operation: str, folder: Path, source: str, killer: _Killer) -> No
             killer.step(chunk)
     elif operation == "clear":
         clearing = ImageCollector(
-            store, kept=folder / "none", used_at={}, in_use=set, on_removed=killer.step, clock=_Tomorrow()
+            store, pinned_file=folder / "none", used_at={}, in_use=set, on_removed=killer.step, clock=_Tomorrow()
         )
         await clearing.free_space(DiskUsage(99, 1), 85)
     else:

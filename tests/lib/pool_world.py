@@ -36,7 +36,7 @@ from pyswarm.manager.volumes.provisioning import plan_provisioning
 from pyswarm.manager.volumes.recovery import end_after_cluster_restore
 from pyswarm.manager.volumes.results import apply_result
 from pyswarm.manager.volumes.schedule import plan_schedule
-from pyswarm.manager.volumes.transitions import advance, tidy_volume, unfinished_operations
+from pyswarm.manager.volumes.transitions import advance, clean_up_volume, unfinished_operations
 from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, ManagedVolume, VolumeOperation
@@ -210,7 +210,7 @@ class PoolWorld(World):
             self.apply(planner(self.snapshot, now=now, new_id=self.new_id).changes)
         self.apply(plan_standbys(self.snapshot, self.reports, now=now).changes)
         for volume in list(self.snapshot.all(ManagedVolume)):
-            self.apply(tidy_volume(self.snapshot, volume.id, now=now).changes)
+            self.apply(clean_up_volume(self.snapshot, volume.id, now=now).changes)
             self.apply(maintain_volume(self.snapshot, volume.id, self.reports, now=now).changes)
 
     def _commit(self, changes: list[Change]) -> None:

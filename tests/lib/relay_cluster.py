@@ -32,7 +32,7 @@ from pyswarm.worker.agent.dispatcher.session import Sessions
 from pyswarm.worker.agent.logs import LogPublisher
 from pyswarm.worker.agent.relay.dialer import RelayDialer
 from pyswarm.worker.agent.tasks.journal import Journal
-from pyswarm.worker.network.port import Joined
+from pyswarm.worker.network.port import JoinedNetwork
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.secrets.files import SecretFiles
 from pyswarm.worker.volumes.kept import KeptVolumes
@@ -53,8 +53,8 @@ class _OneImage(RuntimeClient):
 
 
 class _LoopbackOnly(FakeNetwork):
-    async def join(self, request: Any) -> Joined:
-        return Joined("")
+    async def join(self, request: Any) -> JoinedNetwork:
+        return JoinedNetwork("")
 
 
 class RelayWorker:

@@ -29,7 +29,7 @@ from pyswarm.worker.agent.interfaces import (
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.controller import TaskController
 from pyswarm.worker.agent.tasks.images import Images
-from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.agent.tasks.network_request import network_request_of, published_ports
 from pyswarm.worker.agent.tasks.record import accepts_connections
 from pyswarm.worker.agent.tasks.resources import TaskResources, resource_kinds
@@ -60,7 +60,7 @@ class Agent:
         layers: ImagePeersPort | None = None,
         volume_jobs: DependencyStore | None = None,
         on_cluster_mount: Callable[[], None] = lambda: None,
-        lost_to: Callable[[str], str] = lambda _volume: "",
+        affected_service: Callable[[str], str] = lambda _volume: "",
     ) -> None:
         """`volumes` records which volumes hold services' data. Without `layers`, images come only from registries."""
         self.images = Images(runtime, layers)
@@ -79,7 +79,7 @@ class Agent:
             node_id=node_id,
             node=node,
             acquire_mounts=self._writers.acquire,
-            lost_to=lost_to,
+            affected_service=affected_service,
         )
         self._resource_kinds = resource_kinds(self._context)
         self._stores: dict[str, DependencyStore] = {"payload": secrets, "logins": self.images.logins}
@@ -134,7 +134,7 @@ class Agent:
         if update.is_complete:
             for kind, store in self._stores.items():
                 store.keep_only(update.needs.get(kind, {}))
-            self.assign_all(update.tasks, update.unread)
+            self.assign_all(update.tasks, update.parse_errors)
         else:
             for kind, store in self._stores.items():
                 store.take(update.needs.get(kind, {}))
@@ -145,20 +145,20 @@ class Agent:
                 self.forget(id)
             elif kind in self._stores:
                 self._stores[kind].forget((id,))
-        for task_id, reason in update.unread.items():
+        for task_id, reason in update.parse_errors.items():
             self.refuse(task_id, reason)
 
     async def networks_applied(self) -> None:
         """Return once all network updates received so far have been applied."""
-        await self._context.network.in_force()
+        await self._context.network.wait_until_applied()
 
-    def assign_all(self, assignments: Iterable[Accepted], unread: Collection[str] = ()) -> None:
+    def assign_all(self, assignments: Iterable[AcceptedTask], parse_errors: Collection[str] = ()) -> None:
         """Apply a COMPLETE set: remove whatever is not in it, including unknown task containers.
 
-        `unread` lists the tasks in it that cannot be parsed; one that is already known here continues unchanged.
+        `parse_errors` lists the tasks in it that cannot be parsed; one that is already known here continues unchanged.
         """
         assigned = {a.task.id: a for a in assignments}
-        for task_id in sorted(set(self._controllers) - set(assigned) - set(unread)):
+        for task_id in sorted(set(self._controllers) - set(assigned) - set(parse_errors)):
             self.forget(task_id)
         for assignment in assigned.values():
             self.assign(assignment)
@@ -175,7 +175,7 @@ class Agent:
         for task_id, container_ids in leftovers.items():
             self._require_group().create_task(self._remove_leftover(task_id, container_ids), name=f"leftover-{task_id}")
 
-    def assign(self, assignment: Accepted) -> None:
+    def assign(self, assignment: AcceptedTask) -> None:
         controller = self._controllers.get(assignment.task.id)
         if controller is not None:
             if not controller.status.state.is_terminal:
@@ -274,7 +274,7 @@ class Agent:
         assert self._group is not None, "the agent is not running"
         return self._group
 
-    def _start_controller(self, accepted: Accepted) -> None:
+    def _start_controller(self, accepted: AcceptedTask) -> None:
         if not accepted.status.state.is_terminal:
             self._writers.assign(accepted)
         controller = TaskController(accepted, self._context, self._resource_kinds)

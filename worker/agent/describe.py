@@ -43,7 +43,7 @@ class DeclaredNode(NamedTuple):
     settings: NodeSettings = DEFAULT_SETTINGS
 
 
-NOTHING_DECLARED = DeclaredNode()
+DEFAULT_DECLARATION = DeclaredNode()
 
 
 def declared_in(settings: NodeSettings, root: Path | None = None) -> DeclaredNode:
@@ -61,7 +61,7 @@ def _may_have_gpus(root: Path) -> bool:
     return any((root / path).exists() for path in ("etc/cdi", "var/run/cdi", "dev/nvidiactl"))
 
 
-def describe_node(declared: DeclaredNode = NOTHING_DECLARED, data_path: DataPath | None = None) -> NodeDescription:
+def describe_node(declared: DeclaredNode = DEFAULT_DECLARATION, data_path: DataPath | None = None) -> NodeDescription:
     """Return the node's description. `resources` is the whole machine; `allocatable` excludes the reserve."""
     capacity = replace(machine_capacity(), generic=declared.generic)
     optional = (CLUSTER_VOLUMES,) if supports_btrfs() else ()

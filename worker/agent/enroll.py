@@ -107,7 +107,7 @@ def split_address(remote: str) -> tuple[str, int]:
     host, _, port = (
         remote.rpartition(":") if ":" in remote and not remote.endswith("]") else (remote, "", str(API_PORT))
     )
-    number = whole_number(port, most=65534)
+    number = whole_number(port, maximum=65534)
     if not host or not number:
         raise InvalidArgument(f"invalid manager address {remote!r}", remedy=remedy)
     return host.strip("[]"), number
@@ -245,7 +245,7 @@ def main() -> None:
     one_shot.run(
         lambda paths, options: asyncio.run(enroll(paths, options, SYSTEM_CLOCK)),
         description="obtain this machine's certificate with a join token",
-        makes_a_node=True,
+        creates_node=True,
     )
 
 

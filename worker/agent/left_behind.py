@@ -11,7 +11,7 @@ from typing import Final
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import identity_of
-from pyswarm.common.pki.trust import is_trusted, left_behind_error, roots_of
+from pyswarm.common.pki.trust import is_trusted, missed_rotation_error, roots_of
 from pyswarm.common.rpc.expired import bootstrap_address
 from pyswarm.common.rpc.tls import Certificates
 from pyswarm.common.rpc.tls_reasons import OTHER_CLUSTER
@@ -38,7 +38,7 @@ class LeftBehindCheck:
         # A manager that rejects this node's certificate just closes the connection. The node then holds both roots.
         if problem.remedy != OTHER_CLUSTER and len(roots_of(local.root)) == 1 and not self._is_left_behind:
             return problem
-        error = left_behind_error()
+        error = missed_rotation_error()
         if self._clock.monotonic() >= self._check_at:
             self._check_at = self._clock.monotonic() + RECHECK_SECONDS
             verdicts = set(await asyncio.gather(*(_check_manager(address, local) for address in self._managers())))

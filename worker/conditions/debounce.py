@@ -32,14 +32,14 @@ _RAISE_SECONDS_BY_TYPE: Final[Mapping[str, float]] = {
 
 CLEAR_SECONDS: Final = 5.0
 CLEAR_SECONDS_MAX: Final = 60.0
-RELAPSE_SECONDS: Final = 120.0
+FLAP_WINDOW_SECONDS: Final = 120.0
 """A condition that returns within this time after it was last found is flapping."""
 
 MESSAGE_SECONDS: Final = 30.0
 """The message of an active condition changes at most this often: each change is a Raft write."""
 
 
-class Tracked(Struct, frozen=True, kw_only=True):
+class ConditionHistory(Struct, frozen=True, kw_only=True):
     """The recent history of one condition type. Times are monotonic."""
 
     condition: NodeCondition
@@ -52,7 +52,9 @@ class Tracked(Struct, frozen=True, kw_only=True):
     """How long the condition must be absent before it is cleared; 0 if it has never been active."""
 
 
-def debounce(state: Mapping[str, Tracked], findings: Iterable[NodeCondition], *, now: float) -> dict[str, Tracked]:
+def debounce(
+    state: Mapping[str, ConditionHistory], findings: Iterable[NodeCondition], *, now: float
+) -> dict[str, ConditionHistory]:
     """Return the state after a round of probes. Of several findings of one type, the first counts."""
     by_type: dict[str, NodeCondition] = {}
     for condition in findings:
@@ -60,18 +62,18 @@ def debounce(state: Mapping[str, Tracked], findings: Iterable[NodeCondition], *,
     updated = {type: _record_finding(state.get(type), condition, now) for type, condition in by_type.items()}
     for type, tracked in state.items():
         absent_seconds = now - tracked.last_found_at
-        if type not in by_type and absent_seconds < RELAPSE_SECONDS:
+        if type not in by_type and absent_seconds < FLAP_WINDOW_SECONDS:
             is_active = tracked.is_active and absent_seconds < tracked.clear_seconds
             updated[type] = replace(tracked, found_since=None, is_active=is_active)
     return updated
 
 
-def active_conditions(state: Mapping[str, Tracked]) -> tuple[NodeCondition, ...]:
+def active_conditions(state: Mapping[str, ConditionHistory]) -> tuple[NodeCondition, ...]:
     return tuple(state[type].condition for type in sorted(state) if state[type].is_active)
 
 
-def _record_finding(previous: Tracked | None, condition: NodeCondition, now: float) -> Tracked:
-    previous = previous or Tracked(condition=condition, found_since=None, last_found_at=now)
+def _record_finding(previous: ConditionHistory | None, condition: NodeCondition, now: float) -> ConditionHistory:
+    previous = previous or ConditionHistory(condition=condition, found_since=None, last_found_at=now)
     found_since = now if previous.found_since is None else previous.found_since
     tracked = replace(previous, found_since=found_since, last_found_at=now)
     if tracked.is_active:

@@ -20,7 +20,7 @@ from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, NodeCondition
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import RestartCondition, TaskState
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
-from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.conditions.monitor import INTERVAL_SECONDS
 
 log = get_logger(__name__)
@@ -55,7 +55,7 @@ async def report_exits(
                 reporter.report(task_id, status)
 
 
-def ended_tasks(tasks: Iterable[Accepted], containers: Path, proc: Path = Path("/proc")) -> dict[str, TaskStatus]:
+def ended_tasks(tasks: Iterable[AcceptedTask], containers: Path, proc: Path = Path("/proc")) -> dict[str, TaskStatus]:
     """Return the final status of each task that is known to have ended, by task id."""
     statuses: dict[str, TaskStatus] = {}
     for accepted in tasks:
@@ -71,7 +71,7 @@ def ended_tasks(tasks: Iterable[Accepted], containers: Path, proc: Path = Path("
     return statuses
 
 
-def final_status(accepted: Accepted, exit_code: int | None) -> TaskStatus | None:
+def final_status(accepted: AcceptedTask, exit_code: int | None) -> TaskStatus | None:
     """Return the status of a task whose process is gone; None if that depends on an exit code that is unknown."""
     status = replace(accepted.status, is_shut=False, reason=None)
     if exit_code is not None and status.container_status is not None:

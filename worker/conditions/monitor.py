@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from pyswarm.common.log import get_logger
 from pyswarm.common.retry import run_periodically
 from pyswarm.proto.model.conditions import NodeCondition
-from pyswarm.worker.conditions.debounce import Tracked, active_conditions, debounce
+from pyswarm.worker.conditions.debounce import ConditionHistory, active_conditions, debounce
 
 log = get_logger(__name__)
 
@@ -33,7 +33,7 @@ class Probe(NamedTuple):
 class ConditionMonitor:
     def __init__(self, probes: Iterable[Probe]) -> None:
         self._findings: dict[Probe, Findings] = dict.fromkeys(probes, ())
-        self._state: Mapping[str, Tracked] = {}
+        self._state: Mapping[str, ConditionHistory] = {}
         self._active: Findings = ()
 
     def conditions(self) -> Findings:

@@ -168,7 +168,7 @@ def _reverse_lookup(client: Client, name: bytes, kind: int) -> Answer | None:
     """Answer a reverse lookup in the client's networks with a container, or the service of a virtual IP."""
     queried = _address_in(name)
     for network in client.networks if queried else ():
-        if address := network.within(queried):
+        if address := network.ipv4_address_for(queried):
             if not (names := _names_at(network, address)):
                 return MISSING
             # A name may be too long for a message.

@@ -172,7 +172,7 @@ class DnsController:
         if servers := [IPv4Address(ip) for ip in admitted.redirects]:
             _run_in(Path(admitted.namespace), rules.redirect_table(IPv4Address(admitted.address), servers))
         elif old_redirects:
-            _run_in(Path(admitted.namespace), rules.REMOVAL)
+            _run_in(Path(admitted.namespace), rules.DELETE_TABLE)
         self._clients[admitted.container_id] = admitted
         self._write([admitted])
         self._ensure_rate_limit()
@@ -198,7 +198,7 @@ class DnsController:
         if (admitted := self._clients.get(container_id)) is None:
             return
         if admitted.redirects and namespaces.is_pinned(Path(admitted.namespace)):
-            _run_in(Path(admitted.namespace), rules.REMOVAL)
+            _run_in(Path(admitted.namespace), rules.DELETE_TABLE)
         del self._clients[container_id]
         self._write([Dismissed(container_id)])
 

@@ -7,7 +7,7 @@ from typing import Final
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 
 TABLE: Final = "pyswarm_names"
-REMOVAL: Final = f"add table ip {TABLE}\ndelete table ip {TABLE}\n"
+DELETE_TABLE: Final = f"add table ip {TABLE}\ndelete table ip {TABLE}\n"
 
 PACKETS_PER_SECOND = 50_000
 """More than a well-behaved client sends, but few enough for the server to react (flood_filter.py)."""
@@ -20,7 +20,7 @@ def redirect_table(address: IPv4Address, servers: Sequence[IPv4Address]) -> str:
     """
     queried = ", ".join(map(str, sorted(set(servers))))
     return f"""\
-{REMOVAL}table ip {TABLE} {{
+{DELETE_TABLE}table ip {TABLE} {{
   chain redirected {{
     type nat hook output priority -100;
     ip daddr {{ {queried} }} meta l4proto {{ tcp, udp }} th dport 53 dnat to {EMBEDDED_DNS_ADDRESS}
@@ -37,7 +37,7 @@ def rate_limit_table() -> str:
     """Return the table of the overlay namespace that keeps one container from filling the server's socket at once."""
     limit = f"limit rate over {PACKETS_PER_SECOND}/second burst 2000 packets"
     return f"""\
-{REMOVAL}table ip {TABLE} {{
+{DELETE_TABLE}table ip {TABLE} {{
   set askers {{ type ipv4_addr; flags dynamic, timeout; timeout 1m; size 65535; }}
   chain floods {{
     type filter hook input priority raw;

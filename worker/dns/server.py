@@ -205,7 +205,9 @@ class DnsServer:
 def _servers_for(client: Client, host: HostResolver) -> list[Server]:
     """Return the upstream servers. A query must not leave the networks of a container that has only internal ones."""
     admitted = client.admitted
-    configured = [Server(ip, admitted.namespace if client.has_within(ip) else "") for ip in admitted.dns_servers]
+    configured = [
+        Server(ip, admitted.namespace if client.is_container_local(ip) else "") for ip in admitted.dns_servers
+    ]
     if all(network.is_internal for network in client.networks):
         return [server for server in configured if server.namespace]
     return configured or [Server(ip) for ip in host.servers]

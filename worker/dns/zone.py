@@ -78,7 +78,7 @@ class Network:
             first = derive_ipv6(str(subnet.network_address), subnet=record.subnet, subnet6=record.subnet6)
             self.ipv6_offset = int(IPv6Address(first)) - self.span.start
 
-    def within(self, address: bytes) -> bytes:
+    def ipv4_address_for(self, address: bytes) -> bytes:
         """Return the IPv4 address in this network that corresponds to an address of either family; empty if none."""
         if address in self.ipv4_of:
             return self.ipv4_of[address]
@@ -103,10 +103,12 @@ class Client(NamedTuple):
     stack: str
     admitted: records.Admitted
 
-    def has_within(self, address: str) -> bool:
+    def is_container_local(self, address: str) -> bool:
         """Whether an address is reachable only from the container: on one of its networks, or its loopback."""
         parsed = unmapped_address(address)
-        return parsed.is_loopback or parsed.is_unspecified or any(n.within(parsed.packed) for n in self.networks)
+        return (
+            parsed.is_loopback or parsed.is_unspecified or any(n.ipv4_address_for(parsed.packed) for n in self.networks)
+        )
 
 
 class Zone:
@@ -154,7 +156,9 @@ class Zone:
         networks = {network for network, _ in endpoints}
         if not any(endpoint.address == address for _, endpoint in endpoints):
             # It was not registered with this address, or the managers have released the address while it still runs.
-            source_network = next((network for network in self._networks.values() if network.within(address)), None)
+            source_network = next(
+                (network for network in self._networks.values() if network.ipv4_address_for(address)), None
+            )
             if source_network is None:
                 return None
             if admitted is None and (endpoint := source_network.endpoints.get(address)) is not None:

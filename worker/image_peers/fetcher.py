@@ -222,14 +222,16 @@ class _Attempt:
                 return relay.source_error or error
 
     def _read_layer(self, source: Source, layer: pb.MissingLayer) -> AsyncGenerator[pb.LayerChunk]:
-        async def is_whole_elsewhere() -> bool:
+        async def has_full_copy_elsewhere() -> bool:
             for other in [peer for peer in self._sources if peer is not source]:
                 with suppress(SwarmError):  # its error is reported when it is tried as a source
                     if layer.diff_id in (await other.documents(seconds=1.0)).whole:
                         return True
             return False
 
-        return source.layer(layer.diff_id, accepts_slow=self._accepts_slow, is_whole_elsewhere=is_whole_elsewhere)
+        return source.layer(
+            layer.diff_id, accepts_slow=self._accepts_slow, has_full_copy_elsewhere=has_full_copy_elsewhere
+        )
 
     def _record_progress(
         self, source: Source, layer: pb.MissingLayer, is_received: asyncio.Event, received: int, is_unpacking: bool

@@ -24,7 +24,7 @@ READERS_MAX = 8
 STREAMS_PER_READER_MAX = 16
 WAIT_SECONDS = 1.0
 """How long each call to the runtime waits for an image that this node is about to get."""
-PACED_SECONDS = 0.05
+PACING_INTERVAL_SECONDS = 0.05
 """With a rate limit, chunks are split so that each takes at most this long and readers see steady progress."""
 
 
@@ -105,7 +105,7 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
             self._readers -= Counter([node_id])
 
     def _split_chunk(self, chunk: pb.LayerChunk, max_bytes: int) -> list[pb.LayerChunk]:
-        max_bytes, data = min(max_bytes, int(self._bytes_per_second * PACED_SECONDS) or max_bytes), chunk.data
+        max_bytes, data = min(max_bytes, int(self._bytes_per_second * PACING_INTERVAL_SECONDS) or max_bytes), chunk.data
         if len(data) <= max_bytes:
             return [chunk]
         parts = [pb.LayerChunk(data=data[offset : offset + max_bytes]) for offset in range(0, len(data), max_bytes)]
@@ -116,6 +116,6 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
         if self._bytes_per_second:
             now = asyncio.get_running_loop().time()
             # Allow catching up on recently unused bandwidth, because sleeps overshoot.
-            send_at = max(self._sent_until, now - PACED_SECONDS)
+            send_at = max(self._sent_until, now - PACING_INTERVAL_SECONDS)
             self._sent_until = send_at + count / self._bytes_per_second
             await asyncio.sleep(send_at - now)

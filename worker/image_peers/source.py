@@ -13,10 +13,10 @@ from pyswarm.proto.errors import Unavailable, Unreachable
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 from pyswarm.worker.image_peers import speed
-from pyswarm.worker.image_peers.speed import Speed, Speedometer
+from pyswarm.worker.image_peers.speed import Speed, SpeedMonitor
 
 CONNECT_TIMEOUT_SECONDS = 1.0
-OPENING_SECONDS = 3.0
+LISTENER_STARTUP_SECONDS = 3.0
 """How long to retry refused connections to a node that was just assigned the image and may not be listening yet."""
 CONNECT_RETRY_SECONDS = 0.05
 
@@ -53,10 +53,10 @@ class Source:
         return await (await self._stub()).GetDocuments(self._make_request(), timeout=seconds)
 
     async def layer(
-        self, diff_id: str, *, accepts_slow: bool, is_whole_elsewhere: Callable[[], Awaitable[bool]]
+        self, diff_id: str, *, accepts_slow: bool, has_full_copy_elsewhere: Callable[[], Awaitable[bool]]
     ) -> AsyncGenerator[pb.LayerChunk]:
         """Yield a layer's chunks. Raises SwarmError, including TooSlow unless `accepts_slow`."""
-        request, meter, now = self._make_request(), Speedometer(), asyncio.get_running_loop().time
+        request, meter, now = self._make_request(), SpeedMonitor(), asyncio.get_running_loop().time
         request.diff_id = diff_id
         call = (await self._stub()).ReadLayer(request)
         chunks = aiter(call)
@@ -70,7 +70,7 @@ class Source:
                     raise TooSlow("the transfer stalled") from error
                 if chunk is None:
                     raise Unavailable("the layer stream ended early", remedy="Try another node.")
-                verdict = meter.after(
+                verdict = meter.record_chunk(
                     now() - since, len(chunk.data), is_waiting=chunk.is_waiting, sent_to_all=chunk.sent_to_all
                 )
                 if not chunk.is_last:
@@ -78,7 +78,7 @@ class Source:
                         raise Unavailable("its own download of the layer stalled", remedy="Try another node.")
                     if verdict is Speed.SLOW and not accepts_slow:
                         raise TooSlow("the transfer is slower than 0.5 MB/s")
-                    if verdict is Speed.STARVED and not accepts_slow and await is_whole_elsewhere():
+                    if verdict is Speed.STARVED and not accepts_slow and await has_full_copy_elsewhere():
                         raise TooSlow("its own download is slower than 0.5 MB/s")
                 yield chunk
                 if chunk.is_last:
@@ -100,7 +100,7 @@ class Source:
         Even on a busy node, the kernel accepts a connection at once, whereas a TLS handshake can take much longer.
         """
         now = asyncio.get_running_loop().time
-        deadline = now() + (OPENING_SECONDS if self._peer.is_new else 0.0)
+        deadline = now() + (LISTENER_STARTUP_SECONDS if self._peer.is_new else 0.0)
         while True:
             try:
                 async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):

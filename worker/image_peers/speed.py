@@ -10,7 +10,7 @@ from typing import Final
 WINDOW_SECONDS: Final = 5.0
 MIN_BYTES_PER_SECOND: Final = 500_000
 """Summed over all of the source's readers: half the capacity of a 10 Mbit/s link."""
-SHARED_BY_MAX: Final = 4
+SHARING_READERS_MAX: Final = 4
 STALLED_SECONDS: Final = 30.0
 CHUNK_SECONDS: Final = 0.25
 CHUNK_BYTES_MIN: Final = 1 << 16
@@ -29,7 +29,7 @@ def chunk_bytes(sent: int, seconds: float) -> int:
     return max(CHUNK_BYTES_MIN, int(sent * CHUNK_SECONDS / max(seconds, CHUNK_SECONDS)))
 
 
-class Speedometer:
+class SpeedMonitor:
     def __init__(self) -> None:
         self._seconds = 0.0
         self._bytes = 0
@@ -37,7 +37,7 @@ class Speedometer:
         self._has_waited = False
         self._empty_seconds = 0.0
 
-    def after(self, seconds: float, count: int, *, is_waiting: bool, sent_to_all: int = 0) -> Speed:
+    def record_chunk(self, seconds: float, count: int, *, is_waiting: bool, sent_to_all: int = 0) -> Speed:
         """Record a chunk of `count` bytes that took `seconds`. `is_waiting`: the sender has no more data yet."""
         self._seconds += seconds
         self._bytes += count
@@ -49,7 +49,7 @@ class Speedometer:
             return Speed.STALLED
         if self._seconds < WINDOW_SECONDS:
             return Speed.FINE
-        sent = max(self._bytes, min(sent_to_all - self._sent_before, SHARED_BY_MAX * self._bytes))
+        sent = max(self._bytes, min(sent_to_all - self._sent_before, SHARING_READERS_MAX * self._bytes))
         is_fine, has_waited = sent >= self._seconds * MIN_BYTES_PER_SECOND, self._has_waited
         self._seconds, self._bytes, self._sent_before, self._has_waited = 0.0, 0, sent_to_all, False
         return Speed.FINE if is_fine else Speed.STARVED if has_waited else Speed.SLOW

@@ -24,9 +24,9 @@ from pyswarm.worker.network.container_links import Ports
 from pyswarm.worker.network.firewall.firewall import DEFAULT_FIREWALL, FirewallSettings
 from pyswarm.worker.network.health import RepairFailures
 from pyswarm.worker.network.host.addresses import Addresses
-from pyswarm.worker.network.host.host_side import HostSettings, HostSide, Member
+from pyswarm.worker.network.host.host_side import AttachedTask, HostSettings, HostSide
 from pyswarm.worker.network.host.ipam import claim, gateway_of
-from pyswarm.worker.network.host.joining import PLAIN, Joining
+from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
 from pyswarm.worker.network.host.ports import check_ports
 from pyswarm.worker.network.mesh.mesh import has_engine_shares
 from pyswarm.worker.network.mesh.state import engine_port_of
@@ -35,7 +35,7 @@ from pyswarm.worker.network.standalone.access_rules import ContainerAccess
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 from pyswarm.worker.network.views import Changes, Views
 
-__all__ = ["PLAIN", "Attachment", "Joining", "NodeNetwork", "Ports"]
+__all__ = ["DEFAULT_OPTIONS", "AttachOptions", "Attachment", "NodeNetwork", "Ports"]
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.mesh.engine_prober import EngineProber
@@ -139,7 +139,7 @@ class NodeNetwork:
         if self._is_started:
             await self._run(self._side.resync)
 
-    async def attach(self, task_id: str, joining: Joining = PLAIN) -> Attachment:
+    async def attach(self, task_id: str, joining: AttachOptions = DEFAULT_OPTIONS) -> Attachment:
         """Give a task its namespace and address; a repeated call returns the same ones, even with another `joining`."""
         bridge = self._side.bridge
         previous = self._member(task_id) if task_id in self._addresses.held else None
@@ -147,7 +147,7 @@ class NodeNetwork:
         # The subnet may have changed since the machine rebooted.
         if joining.link and (not address or bridge.subnet_of(address) is None):
             address = claim(bridge.subnet, self._addresses.held)
-        member = Member(address, joining)
+        member = AttachedTask(address, joining)
         member.isolation(task_id)  # validate before storing anything that a later start would reject
         if member != previous:
             self._addresses.assign(task_id, address, joining)
@@ -158,7 +158,7 @@ class NodeNetwork:
             await self.detach(task_id)
             raise
         if is_changed and (ports := self._published.get(task_id)):
-            await self._run(lambda: self._side.open(task_id, member.opens(ports)))
+            await self._run(lambda: self._side.open(task_id, member.port_targets(ports)))
         return Attachment(address, self.namespace_of(task_id), self.gateway if address else "")
 
     def address_of(self, task_id: str) -> str:
@@ -169,11 +169,11 @@ class NodeNetwork:
         """The node's address on the bridge, after `start`."""
         return gateway_of(self._side.bridge.subnet)
 
-    def bridge_address_of(self, task_id: str) -> tuple[str, int, Joining] | None:
+    def bridge_address_of(self, task_id: str) -> tuple[str, int, AttachOptions] | None:
         """Return a container's bridge address, prefix length and attachment options, or None if it has no address."""
         address = self._addresses.held.get(task_id)
         subnet = self._side.bridge.subnet_of(address) if address else None
-        return (address, subnet.prefixlen, self._addresses.joining_of(task_id)) if address and subnet else None
+        return (address, subnet.prefixlen, self._addresses.options_of(task_id)) if address and subnet else None
 
     def namespace_of(self, task_id: str) -> Path:
         """Return the path of a task's namespace while it is attached."""
@@ -188,7 +188,7 @@ class NodeNetwork:
     async def publish(self, task_id: str, ports: Ports) -> None:
         """Open a running task's ports. Raises AlreadyExists when another process of the machine uses one."""
         check_ports(ports)
-        desired = self._member(task_id).opens(ports)
+        desired = self._member(task_id).port_targets(ports)
         if not ports and task_id not in self._published:
             return  # most tasks have no rules
         if desired:
@@ -317,8 +317,8 @@ class NodeNetwork:
         self._host_side = HostSide(self._settings)
         return self._host_side
 
-    def _member(self, task_id: str) -> Member:
-        return Member(self._addresses.held[task_id], self._addresses.joining_of(task_id))
+    def _member(self, task_id: str) -> AttachedTask:
+        return AttachedTask(self._addresses.held[task_id], self._addresses.options_of(task_id))
 
     async def _detach_all_except(self, keep_ids: Collection[str]) -> None:
         existing = await self._run(lambda: [path.name for path in self._settings.namespaces_directory.iterdir()])
@@ -329,7 +329,7 @@ class NodeNetwork:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
 
-def _veth_identity(member: Member) -> tuple[str, str, bool]:
+def _veth_identity(member: AttachedTask) -> tuple[str, str, bool]:
     return member.address, member.joining.link, member.joining.has_ipv6
 
 

@@ -20,10 +20,10 @@ log = get_logger(__name__)
 _TABLE = "ip pyswarm_own_name"
 
 
-def redirect_ports_to(target: str, *, namespace: Path, link: str, on_link: str) -> None:
+def redirect_ports_to(target: str, *, namespace: Path, link: str, link_address: str) -> None:
     """Redirect traffic for the address of the container's `link` to `target`. Blocks; idempotent."""
     try:
-        namespaces.visit(namespace, lambda: run_once(_rules(IPv4Address(target), link, IPv4Address(on_link))))
+        namespaces.visit(namespace, lambda: run_once(_rules(IPv4Address(target), link, IPv4Address(link_address))))
     except Internal as error:
         # Only warn: few programs need the redirect, and a kernel may lack nft_socket.
         log.warning(
@@ -37,7 +37,7 @@ def stop_redirecting(namespace: Path) -> None:
     namespaces.visit(namespace, lambda: run_once(f"add table {_TABLE}\ndelete table {_TABLE}\n"))
 
 
-def _rules(target: IPv4Address, link: str, on_link: IPv4Address) -> str:
+def _rules(target: IPv4Address, link: str, link_address: IPv4Address) -> str:
     """`transparent` is the only key of the `socket` expression that also matches opening and closing connections."""
     table = f"{_TABLE}_{link}" if link == PROXY_LINK else _TABLE
     return f"""\
@@ -48,11 +48,11 @@ table {table} {{
     type filter hook prerouting priority raw;
     iifname != "{link}" accept
     socket transparent <= 1 accept
-    ip daddr {on_link} meta l4proto {{ tcp, udp }} ip frag-off & 0x1fff == 0 ip daddr set {target}
+    ip daddr {link_address} meta l4proto {{ tcp, udp }} ip frag-off & 0x1fff == 0 ip daddr set {target}
   }}
   chain going {{
     type filter hook postrouting priority 300;
-    oifname "{link}" ip saddr {target} ip saddr set {on_link}
+    oifname "{link}" ip saddr {target} ip saddr set {link_address}
   }}
 }}
 """

@@ -32,16 +32,16 @@ from pyswarm.worker.network.datapath.prober import DataPathProber
 from pyswarm.worker.network.datapath.rounds import PeerPath, Tunnel
 from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
 from pyswarm.worker.network.health import network_conditions
-from pyswarm.worker.network.host_network import Joining, NodeNetwork, Ports
+from pyswarm.worker.network.host_network import AttachOptions, NodeNetwork, Ports
 from pyswarm.worker.network.hostname_ports import redirect_ports_to
 from pyswarm.worker.network.kernel import dumps, namespaces
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.overlay import Overlay
-from pyswarm.worker.network.port import LOOPBACK, Joined
+from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
 from pyswarm.worker.network.port_map import exempt_from_port_maps, map_ports
 from pyswarm.worker.network.socket_tables import has_connection, has_listener, listeners_of, read_listeners
 from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
-from pyswarm.worker.network.standalone.sandbox import join_update, shadowing
+from pyswarm.worker.network.standalone.sandbox import join_update, shadowed_port_problems
 from pyswarm.worker.network.updates import NetworkUpdate
 from pyswarm.worker.network.view_file import ViewFile
 from pyswarm.worker.network.view_sync import ViewSync
@@ -92,7 +92,7 @@ class Networks:
             {request.id: ports for request, ports in expected.items()}, self.standalone.with_namespace().values()
         )
         await self._host.set_reached(frozenset())
-        await self._view_sync.start(join_update(self.standalone.present.values(), Views()))
+        await self._view_sync.start(join_update(self.standalone.by_id.values(), Views()))
         await self.standalone.repair()
         self.is_usable.set()
 
@@ -109,9 +109,9 @@ class Networks:
     def take(self, update: NetworkUpdate) -> None:
         self._view_sync.take(update)
 
-    async def in_force(self) -> None:
+    async def wait_until_applied(self) -> None:
         """Return once routing and DNS reflect all updates received so far."""
-        await self._view_sync.in_force()
+        await self._view_sync.wait_until_applied()
 
     @property
     def views(self) -> Views:
@@ -138,7 +138,7 @@ class Networks:
         return sorted(self._connected.standalone_endpoints)
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
-        shadowed = shadowing(self.standalone.present.values(), self.views.mesh.shares.values())
+        shadowed = shadowed_port_problems(self.standalone.by_id.values(), self.views.mesh.shares.values())
         return (*self._view_sync.problems(), *self._host.problems(), *shadowed, *self._prober.problems())
 
     def conditions(self) -> tuple[NodeCondition, ...]:
@@ -178,24 +178,24 @@ class Networks:
         service = view.services.get(service_id) if view is not None else None
         return service.routed_ports if service is not None else ()
 
-    async def join(self, request: NetworkRequest) -> Joined:
+    async def join(self, request: NetworkRequest) -> JoinedNetwork:
         """Give a container its namespace, links and DNS; idempotent.
 
         Raises Unavailable while the node has not received one of its networks.
         """
         if request.built_in == HOST:
-            return Joined(HOST, gateway=LOOPBACK)
+            return JoinedNetwork(HOST, gateway=LOOPBACK)
         self._requests[request.id] = request
         if request.addresses or request.on_proxy_network:
-            await self._view_sync.in_force()
+            await self._view_sync.wait_until_applied()
         joined = await self._join_own_networks(request)
         if request.on_proxy_network is not None:
             await self._join_proxy_network(request, request.on_proxy_network, joined)
         return joined
 
-    async def _join_own_networks(self, request: NetworkRequest) -> Joined:
+    async def _join_own_networks(self, request: NetworkRequest) -> JoinedNetwork:
         networks = [self._settings_of(endpoint) for endpoint in request.addresses]
-        joining = Joining(
+        joining = AttachOptions(
             link=gateway_link(request, networks),
             is_apart=bool(networks) or request.is_proxy,
             has_ipv6=any(network.subnet6 for network in networks),
@@ -203,7 +203,7 @@ class Networks:
         )
         attached = await self._host.attach(request.id, joining)
         if not request.addresses:
-            return Joined(str(attached.namespace), attached.address, attached.gateway)
+            return JoinedNetwork(str(attached.namespace), attached.address, attached.gateway)
         for number, endpoint in enumerate(request.addresses):
             # Install the port map before creating the link: a flow that began without the map would stay unmapped.
             if endpoint.port_map:
@@ -228,7 +228,7 @@ class Networks:
                 first_address,
                 namespace=attached.namespace,
                 link=joining.link,
-                on_link=attached.address,
+                link_address=attached.address,
             )
         await self._dns.admit(
             request.id,
@@ -237,9 +237,11 @@ class Networks:
             dns_servers=request.dns_servers,
             dns_search=request.dns_search,
         )
-        return Joined(str(attached.namespace), first_address, attached.gateway, has_names=True)
+        return JoinedNetwork(str(attached.namespace), first_address, attached.gateway, has_names=True)
 
-    async def _join_proxy_network(self, request: NetworkRequest, endpoint: NetworkAddress, joined: Joined) -> None:
+    async def _join_proxy_network(
+        self, request: NetworkRequest, endpoint: NetworkAddress, joined: JoinedNetwork
+    ) -> None:
         self._settings_of(endpoint)  # raises until the network is usable
         namespace = Path(joined.namespace)
         await self._overlay.attach(
@@ -247,7 +249,7 @@ class Networks:
         )
         if not request.is_proxy:
             await asyncio.to_thread(
-                redirect_ports_to, joined.address, namespace=namespace, link=PROXY_LINK, on_link=endpoint.address
+                redirect_ports_to, joined.address, namespace=namespace, link=PROXY_LINK, link_address=endpoint.address
             )
 
     async def leave(self, container_id: str) -> None:
@@ -306,10 +308,10 @@ class Networks:
         Standalone containers keep everything except the cluster's networks.
         """
         async with self.standalone_lock:
-            if self.standalone.present and not self.is_usable.is_set():
+            if self.standalone.by_id and not self.is_usable.is_set():
                 await self.start({})
             self.is_usable.clear()
-            await (self._remove_cluster() if self.standalone.present else self._remove_all())
+            await (self._remove_cluster() if self.standalone.by_id else self._remove_all())
 
     async def _remove_cluster(self) -> None:
         await self.standalone.leave_cluster()
@@ -342,7 +344,7 @@ class Networks:
 
     def _check_not_allocated(self, ports: Ports) -> None:
         requested = {(protocol, number) for protocol, number, _ in ports}
-        for sandbox in self.standalone.present.values() if requested else ():
+        for sandbox in self.standalone.by_id.values() if requested else ():
             for port in sandbox.ports:
                 if (port.protocol, port.host_port) in requested:
                     raise AlreadyExists(

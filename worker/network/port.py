@@ -17,7 +17,7 @@ from pyswarm.worker.network.updates import NetworkUpdate
 LOOPBACK = "127.0.0.1"
 
 
-class Joined(Struct, frozen=True):
+class JoinedNetwork(Struct, frozen=True):
     """The result of joining: the container's namespace, its own address, and the node's address as seen from there.
 
     `has_names` is true if the container uses the node's embedded DNS server.
@@ -48,17 +48,19 @@ class NetworkPort(Protocol):
     def take(self, update: NetworkUpdate, /) -> None:
         """Receive an update from the managers."""
 
-    async def in_force(self) -> None:
+    async def wait_until_applied(self) -> None:
         """Return once all updates received so far are applied."""
 
-    async def join(self, request: NetworkRequest, /) -> Joined:
+    async def join(self, request: NetworkRequest, /) -> JoinedNetwork:
         """Prepare a task's network before its containers are created; idempotent. Unavailable causes a retry."""
 
     async def leave(self, task_id: str, /) -> None:
         """Release what `join` prepared, if anything."""
 
     def default_address(self, task_id: str, /) -> str:
-        """Return the `Joined.address` of a task that is on no cluster network, also after a restart of the agent."""
+        """Return the `JoinedNetwork.address` of a task that is on no cluster network, also after a restart of the
+        agent.
+        """
 
     def mesh_ports(self) -> Collection[tuple[str, int]]:
         """Return the protocol and number of each port that this node forwards to other nodes."""

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.rtnetlink import GONE, FdbEntry, Link, Neighbour, Request, RtnetlinkSocket, Vxlan
+from pyswarm.worker.network.rtnetlink import NOT_FOUND, FdbEntry, Link, Neighbour, Request, RtnetlinkSocket, Vxlan
 from pyswarm.worker.network.tunnel_addressing import tunnel_address, tunnel_hardware_address
 from pyswarm.worker.network.views import Delta
 
@@ -97,7 +97,7 @@ class Tunnel:
 
     def remove(self) -> None:
         """Remove the device with its UDP socket and its routes, if it exists."""
-        self._rtnl.execute([rtnetlink.del_link(self.name)], accept=GONE)
+        self._rtnl.execute([rtnetlink.del_link(self.name)], accept=NOT_FOUND)
         self.index, self._end = 0, None
 
     def _ensure_device(self, end: TunnelEnd) -> Link:
@@ -160,7 +160,7 @@ class Tunnel:
         replaced = {entry[:2] for entry in added}
         self._rtnl.execute([_put(entry) for entry in sorted(added)])
         self._rtnl.execute(
-            [_delete(entry) for entry in sorted(previous - desired) if entry[:2] not in replaced], accept=GONE
+            [_delete(entry) for entry in sorted(previous - desired) if entry[:2] not in replaced], accept=NOT_FOUND
         )
 
 

@@ -22,7 +22,7 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 2.0
 
-BROKEN_REMEDY = "This is a bug in pyswarm: please report it, with the log of the node's worker."
+BUG_REMEDY = "This is a bug in pyswarm: please report it, with the log of the node's worker."
 
 PENDING_UPDATES_MAX = 1_000
 """Beyond this many, pending updates are merged into one."""
@@ -75,7 +75,7 @@ class ViewSync:
             self._unreachable = paths
             self._has_updates.set()
 
-    async def in_force(self) -> None:
+    async def wait_until_applied(self) -> None:
         """Return once all updates received so far have been applied, as far as possible."""
         received = self._received_count
         async with self._progress:
@@ -160,7 +160,7 @@ class ViewSync:
             if follower not in self._failed:
                 log.exception("unexpected error in a network component", part=type(follower).__name__)
             self._record_failure(
-                follower, NetworkTrouble(f"unexpected error in the node's network: {error!r}", BROKEN_REMEDY)
+                follower, NetworkTrouble(f"unexpected error in the node's network: {error!r}", BUG_REMEDY)
             )
         else:
             self._failed.pop(follower, None)

@@ -59,7 +59,7 @@ class Views(Struct, frozen=True):
     networks: Map[str, View] = Map()
     mesh: MeshView = MeshView()
     peers: Map[int, Peer] = Map()
-    named_by: Map[int, int] = Map()
+    peer_refcounts: Map[int, int] = Map()
     """How many of the views have each peer."""
 
 
@@ -238,21 +238,21 @@ class _Draft:
             if change.endpoints or change.services or draft.before != draft.settings:
                 changed.append(change)
         changed.sort(key=lambda change: (change.settings.new is not None, change.id))
-        peers, named_by = self._all_peers([self._mesh_peers, *(draft.peers for draft in self._networks.values())])
+        peers, peer_refcounts = self._all_peers([self._mesh_peers, *(draft.peers for draft in self._networks.values())])
         mesh = MeshView(self._shares.now, self._mesh_peers.now)
-        views = Views(self._place, networks, mesh, peers.now, named_by)
+        views = Views(self._place, networks, mesh, peers.now, peer_refcounts)
         place = Delta(self._before.place, self._place) if self._place != self._before.place else None
         return views, Changes(tuple(changed), self._shares.deltas(), peers.deltas(), place, self._mesh_peers.deltas())
 
     def _all_peers(self, tables: Iterable[_TrackedMap[int, Peer]]) -> tuple[_TrackedMap[int, Peer], Map[int, int]]:
-        peers, named_by = _TrackedMap(self._before.peers, _NUMBER), self._before.named_by
+        peers, peer_refcounts = _TrackedMap(self._before.peers, _NUMBER), self._before.peer_refcounts
         for old, new in (delta for table in tables for delta in table.deltas()):
             peer = new or old
             assert peer is not None, "a delta has an old or a new value"
-            count = named_by.get(peer.number, 0) + (new is not None) - (old is not None)
-            named_by = named_by.set(peer.number, count) if count else named_by.delete(peer.number)
+            count = peer_refcounts.get(peer.number, 0) + (new is not None) - (old is not None)
+            peer_refcounts = peer_refcounts.set(peer.number, count) if count else peer_refcounts.delete(peer.number)
             if not count:
                 peers.change((), (peer.number,), is_whole=False)
             elif new is not None and new.number != self._place.number:
                 peers.change((new,), (), is_whole=False)
-        return peers, named_by
+        return peers, peer_refcounts

@@ -97,7 +97,7 @@ class Containers:
 
     async def start(self, entry: Entry) -> bool:
         async with self._locked(entry):
-            if entry.observed.runs:
+            if entry.observed.is_running:
                 container = await self._runtime.stub.GetContainer(pb.ContainerId(id=entry.id))
                 if container.state == pb.CONTAINER_PAUSED:
                     raise FailedPrecondition("cannot start a paused container, try unpause instead", remedy="")
@@ -118,7 +118,7 @@ class Containers:
                 await self._controller.run_due_steps(entry, may_start=False)
             raise
         # Reconcile now, so that its health is `starting` when the caller inspects it. An exit is not awaited.
-        if entry.observed.runs and (entry.latest_event is None or entry.latest_event.runs):
+        if entry.observed.is_running and (entry.latest_event is None or entry.latest_event.is_running):
             await self._controller.run_due_steps(entry, may_start=False)
         return True
 
@@ -128,7 +128,7 @@ class Containers:
             if entry.state.phase not in _ALIVE:
                 return False
             await self._table.set_state_durably(entry, lifecycle.stopped(entry.state))
-            if not entry.observed.runs:
+            if not entry.observed.is_running:
                 wake_waiters(entry.exits, entry.observed.exit_code)
                 return True
         await self._stop(entry, grace_seconds, signal)
@@ -164,9 +164,9 @@ class Containers:
                     f"Cannot kill container: {entry.spec.name}: Container {entry.id} is not running",
                     remedy="Start it first.",
                 )
-            if is_sigkill or not entry.observed.runs:
+            if is_sigkill or not entry.observed.is_running:
                 await self._table.set_state_durably(entry, lifecycle.stopped(entry.state))
-            if not entry.observed.runs:
+            if not entry.observed.is_running:
                 wake_waiters(entry.exits, entry.observed.exit_code)
                 return
             # The container may exit on its own in the meantime.
@@ -182,12 +182,12 @@ class Containers:
             if entry.is_gone:
                 return  # it existed when the caller asked
             await self._reconcile_before_request(entry)
-            if entry.observed.runs and not force:
+            if entry.observed.is_running and not force:
                 await self._reconcile_with_runtime(entry)
             if entry.state.phase in _ALIVE and not force and not entry.is_gone:
                 raise FailedPrecondition(
-                    f"You cannot remove a {'running' if entry.observed.runs else 'restarting'} container {entry.id}. "
-                    "Stop the container before attempting removal or force remove",
+                    f"You cannot remove a {'running' if entry.observed.is_running else 'restarting'} "
+                    f"container {entry.id}. Stop the container before attempting removal or force remove",
                     remedy="",
                 )
             if not entry.is_gone:
@@ -264,8 +264,8 @@ class Containers:
             async with entry.lock:
                 await refresh(self._runtime, entry)  # the exit code is unknown after a restart of the worker
         with _waiter(entry.removals if condition == "removed" else entry.exits) as exit_code:
-            runs = entry.observed.runs or entry.state.phase in _ALIVE
-            if entry.is_gone or (condition == "not-running" and not runs):
+            is_running = entry.observed.is_running or entry.state.phase in _ALIVE
+            if entry.is_gone or (condition == "not-running" and not is_running):
                 exit_code.set_result(entry.observed.exit_code)
             yield exit_code
 

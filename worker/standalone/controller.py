@@ -23,7 +23,7 @@ from pyswarm.worker.standalone.images import ImageMetadataCache
 from pyswarm.worker.standalone.lifecycle import Phase, Step
 from pyswarm.worker.standalone.links import link_variables
 from pyswarm.worker.standalone.name_resolution import NameResolution
-from pyswarm.worker.standalone.networks.attachments import Linked
+from pyswarm.worker.standalone.networks.attachments import LinkedContainer
 from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
 from pyswarm.worker.standalone.runtime_watch import observed_state_of, refresh
 from pyswarm.worker.standalone.shared_namespaces import SharedNamespaces
@@ -171,7 +171,7 @@ class Controller:
             link_env=[line for link in joined.linked for line in await self._link_env(link, spec.name)],
         )
 
-    async def _link_env(self, link: Linked, own_name: str) -> Iterable[str]:
+    async def _link_env(self, link: LinkedContainer, own_name: str) -> Iterable[str]:
         other = self._table.find(link.id)
         # Not `other.observed`: a worker that has just started may not have refreshed it yet.
         container = await self._runtime.stub.GetContainer(pb.ContainerId(id=link.id))
@@ -233,7 +233,7 @@ class Controller:
         await self.name_resolution.update_linking_containers()
 
     async def _remove(self, entry: Entry) -> None:
-        if entry.observed.runs and not entry.is_lost:
+        if entry.observed.is_running and not entry.is_lost:
             await self.stop(entry, 0.0, "SIGKILL")
             await refresh(self._runtime, entry)
         await self._release(entry)
@@ -259,7 +259,7 @@ class Controller:
         try:
             async with entry.lock:
                 await refresh(self._runtime, entry)
-                if entry.state.phase is not Phase.UP or not entry.observed.runs:
+                if entry.state.phase is not Phase.UP or not entry.observed.is_running:
                     return
                 is_stopped = entry.state.is_stopped or entry.observed.was_stopped
                 await self._table.set_state_durably(

@@ -52,9 +52,9 @@ class LifecycleState(Struct, frozen=True, omit_defaults=True):
 
 
 class ObservedState(Struct, frozen=True):
-    """The state that the runtime reports. `runs` includes paused; `started_at` identifies the run."""
+    """The state that the runtime reports. `is_running` includes paused; `started_at` identifies the run."""
 
-    runs: bool = False
+    is_running: bool = False
     started_at: float = 0.0
     finished_at: float = 0.0
     exit_code: int = 0
@@ -80,7 +80,7 @@ def next_step(state: LifecycleState, observed: ObservedState, now: float) -> Ste
         return Step.REMOVE
     if state.has_booted:
         return Step.HANDLE_BOOT
-    if observed.runs:
+    if observed.is_running:
         return Step.WATCH if state.phase is Phase.UP else Step.ADOPT
     if state.phase is Phase.UP:
         return Step.HANDLE_EXIT
@@ -148,7 +148,7 @@ def after_failed_start(state: LifecycleState, spec: StandaloneSpec, *, now: floa
 
 
 def after_boot(state: LifecycleState, spec: StandaloneSpec, observed: ObservedState) -> LifecycleState:
-    if observed.runs:
+    if observed.is_running:
         return replace(state, phase=Phase.UP, has_booted=False)
     if spec.auto_remove:
         return removing(LifecycleState(), with_volumes=True)

@@ -16,9 +16,9 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.standalone.config import hosts_of, network_owner
-from pyswarm.worker.standalone.networks.attachments import Linked
+from pyswarm.worker.standalone.networks.attachments import LinkedContainer
 from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
-from pyswarm.worker.standalone.networks.starting import JoinResult, joined_as
+from pyswarm.worker.standalone.networks.starting import JoinResult, join_result_of
 from pyswarm.worker.standalone.networks.validation import links_of
 from pyswarm.worker.standalone.table import Entry, Table
 
@@ -45,7 +45,7 @@ class NameResolution:
         """Return the names and DNS servers of a container that has just joined its networks."""
         request = self._sent[entry.id] = self._request(entry, joined)
         if (network := self._networks.provider.current) is not None:
-            self._sources[entry.id] = network.standalone.present.get(entry.id), entry.spec
+            self._sources[entry.id] = network.standalone.by_id.get(entry.id), entry.spec
         return request
 
     def forget(self, entry: Entry) -> None:
@@ -80,14 +80,19 @@ class NameResolution:
 
     def _pending_request(self, entry: Entry) -> pb.UpdateContainerNetworkRequest | None:
         network = self._networks.provider.current
-        if network is None or not network.is_usable.is_set() or not entry.observed.runs or network_owner(entry.spec):
+        if (
+            network is None
+            or not network.is_usable.is_set()
+            or not entry.observed.is_running
+            or network_owner(entry.spec)
+        ):
             return None
-        if (sandbox := network.standalone.present.get(entry.id)) is None:
+        if (sandbox := network.standalone.by_id.get(entry.id)) is None:
             return None
         if self._sources.get(entry.id) == (sandbox, entry.spec) and entry.id not in self._link_targets:
             return None
         self._sources.pop(entry.id, None)
-        request = self._request(entry, joined_as(sandbox, network))
+        request = self._request(entry, join_result_of(sandbox, network))
         return None if request == self._sent.get(entry.id) else request
 
     def _request(self, entry: Entry, joined: JoinResult) -> pb.UpdateContainerNetworkRequest:
@@ -109,7 +114,7 @@ class NameResolution:
             machines_resolver=joined.gateway,
         )
 
-    def _running_link_targets(self, entry: Entry) -> Iterator[Linked]:
+    def _running_link_targets(self, entry: Entry) -> Iterator[LinkedContainer]:
         """A target that is not running has no entry, because its address may be given to another container."""
         for alias, name in (link for ep in entry.spec.endpoints if ep.network == BRIDGE for link in links_of(ep)):
             ids = self._link_targets.setdefault(entry.id, {})
@@ -119,4 +124,4 @@ class NameResolution:
             if (target := self._table.by_id.get(ids.get(name, ""))) is not None:
                 for link in self._networks.links_of(target.id, target.spec):
                     if link.network_name == BRIDGE and link.address:
-                        yield Linked(alias, target.id, target.spec.name, link.address.partition("/")[0])
+                        yield LinkedContainer(alias, target.id, target.spec.name, link.address.partition("/")[0])

@@ -21,7 +21,7 @@ RETRY_SECONDS = 0.2
 
 def observed_state_of(container: pb.Container) -> ObservedState:
     return ObservedState(
-        runs=container.state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED) and not container.removed,
+        is_running=container.state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED) and not container.removed,
         started_at=container.started_at,
         finished_at=container.finished_at,
         exit_code=container.exit_code,
@@ -55,7 +55,7 @@ async def refresh(runtime: RuntimeClient, entry: Entry) -> None:
     """Update `entry.observed`; requires its lock. Raises Unavailable."""
     event, entry.latest_event = entry.latest_event, None
     if event is not None:
-        if entry.is_lost or (entry.observed.runs and event.started_at == entry.observed.started_at):
+        if entry.is_lost or (entry.observed.is_running and event.started_at == entry.observed.started_at):
             entry.observed = event
         elif event.started_at != entry.observed.started_at:
             entry.is_stale = True
@@ -65,7 +65,7 @@ async def refresh(runtime: RuntimeClient, entry: Entry) -> None:
         try:
             request = pb.ContainerId(id=entry.id)
             entry.observed = observed_state_of(await runtime.stub.GetContainer(request, wait_for_ready=True))
-            if entry.may_be_starting and entry.state.phase is Phase.UP and not entry.observed.runs:
+            if entry.may_be_starting and entry.state.phase is Phase.UP and not entry.observed.is_running:
                 entry.observed = observed_state_of(await runtime.stub.GetContainerInTurn(request, wait_for_ready=True))
             entry.may_be_starting = False
         except NotFound:

@@ -45,9 +45,9 @@ def resolve_shared(spec: StandaloneSpec, containers: Sequence[pb.Container]) -> 
     return spec, owner.hostname
 
 
-def joinable(network: "Networks") -> list[Sandbox]:
+def joinable_sandboxes(network: "Networks") -> list[Sandbox]:
     """Return the containers whose network namespace `--network container:` can join."""
-    sandboxes = list(network.standalone.present.values())
+    sandboxes = list(network.standalone.by_id.values())
     for task_id, request in network.requests.items():
         on_bridge = network.host.bridge_address_of(task_id)
         address = request.addresses[0].address if request.addresses else on_bridge[0] if on_bridge else ""

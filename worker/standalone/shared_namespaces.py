@@ -56,7 +56,7 @@ class SharedNamespaces:
         try:
             yield
         except BaseException:
-            if owner_id not in network.standalone.present:
+            if owner_id not in network.standalone.by_id:
                 namespaces.remove(pinned)
             raise
 
@@ -70,7 +70,7 @@ class SharedNamespaces:
 
     def _is_shared(self, owner_id: str) -> bool:
         network, mode = self._provider.current, OF_CONTAINER + owner_id
-        return network is not None and any(sandbox.alone_on == mode for sandbox in network.standalone.present.values())
+        return network is not None and any(sandbox.alone_on == mode for sandbox in network.standalone.by_id.values())
 
 
 def _pin_copy(source: Path, target: Path) -> bool:
@@ -104,7 +104,7 @@ def _clear_previous_run() -> None:
     from pyswarm.worker.network.kernel.nft import run_once
 
     # Fallback tunnel devices such as tunl0 and physical devices cannot be deleted.
-    accepted = (*rtnetlink.GONE, errno.EOPNOTSUPP)
+    accepted = (*rtnetlink.NOT_FOUND, errno.EOPNOTSUPP)
     with rtnetlink.RtnetlinkSocket() as rtnl:
         links = [link for link in rtnl.links() if link.ifindex != rtnetlink.LOOPBACK_INDEX]
         rtnl.execute([rtnetlink.del_link(link.name) for link in links], accept=accepted)

@@ -84,7 +84,7 @@ class Daemon:
         """The unlock keys passed to each new process."""
         self.locked = asyncio.Event()
         """Set when it has exited because none of the keys unlocks its state."""
-        self.fails = asyncio.Event()
+        self.crash_looping = asyncio.Event()
         """Set while it is in a crash loop. It is still restarted."""
         self.has_ended = asyncio.Event()
         """Set when its process has exited by itself, until the next one starts."""
@@ -121,7 +121,7 @@ class Daemon:
         """Start supervising the daemon. Idempotent."""
         if self._supervisor_task is None:
             self.locked.clear()
-            self.fails.clear()
+            self.crash_looping.clear()
             self._supervisor_task = asyncio.create_task(self._supervise(), name=f"supervise-{self.name}")
 
     async def stop(self, number: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS) -> None:
@@ -221,9 +221,9 @@ class Daemon:
             if loop.time() - started >= BACKOFF_RESET_SECONDS or skips_backoff:
                 delay_seconds = RESTART_DELAY_FIRST_SECONDS
                 quick_exits = 0
-                self.fails.clear()
+                self.crash_looping.clear()
             elif quick_exits == CRASH_LOOP_EXITS:
-                self.fails.set()
+                self.crash_looping.set()
             log.warning("daemon ended", daemon=self.name, status=status, restart_in_seconds=delay_seconds)
             await asyncio.sleep(delay_seconds)
             delay_seconds = min(delay_seconds * 2, RESTART_DELAY_MAX_SECONDS)
@@ -261,7 +261,7 @@ class Daemon:
         alternatives = [self._arguments, [*self._arguments, UNLOCK_KEYS_FLAG]]
         if legacy_module := _LEGACY_MODULES.get(self.name):
             alternatives.append(["-m", legacy_module, "--root", str(self._paths.root)])
-        unrecorded = Process.with_arguments(*alternatives, besides=self.unkillable)
+        unrecorded = Process.with_arguments(*alternatives, exclude=self.unkillable)
         if unrecorded is not None:
             unrecorded.write(self.pid_file)
         return unrecorded

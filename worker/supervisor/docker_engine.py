@@ -34,7 +34,7 @@ def check_can_switch(paths: NodePaths, engine_address: str) -> None:
         )
 
 
-def has_agent_run(paths: NodePaths) -> bool:
+def has_engine_agent_state(paths: NodePaths) -> bool:
     """Detect a Docker Engine node when `node.json` is damaged: only its agent has a journal but no network file."""
     return (paths.worker / "tasks").exists() and not paths.network_file.exists()
 

@@ -89,7 +89,7 @@ class Membership:
                 "pid": d.process.pid if d.process is not None else 0,
                 "running": d.process is not None,
                 "restarts": d.restarts,
-                "says": d.exit_message() if d.fails.is_set() else "",
+                "says": d.exit_message() if d.crash_looping.is_set() else "",
                 "responding": not (reason := self.daemons.watchdog.problem_of(d)),
                 "reason": reason,
             }
@@ -233,7 +233,9 @@ class Membership:
                     "lose their quorum.",
                 )
             await report("stopping this node's containers")
-            if self.daemons.uses_docker_engine or (record is None and docker_engine.has_agent_run(self._paths)):
+            if self.daemons.uses_docker_engine or (
+                record is None and docker_engine.has_engine_agent_state(self._paths)
+            ):
                 warnings = await docker_engine.remove_tasks(self.daemons, self._run, seconds=LEAVE_SECONDS)
                 await self._reset_node(with_worker=True)
                 return {"node_id": record.node_id if record is not None else "", "warnings": warnings}

@@ -228,7 +228,7 @@ async def _wait_until_ready(
 ) -> None:
     """Wait for `event`. Raises Locked if the daemon is locked, and Unavailable on a timeout or crash loop."""
     async with asyncio.TaskGroup() as group:
-        outcome = group.create_task(_wait_for_any(event, daemon.locked, daemon.fails))
+        outcome = group.create_task(_wait_for_any(event, daemon.locked, daemon.crash_looping))
         timeout = group.create_task(until_idle_timeout(daemons.are_busy))
         done, pending = await asyncio.wait({outcome, timeout}, return_when=asyncio.FIRST_COMPLETED)
         for task in pending:
@@ -245,7 +245,7 @@ async def _wait_until_ready(
             f"{what} did not come up within {timeout.result():.0f} s; {reason}",
             remedy=f"{problem_remedy} See {daemon.log_file}. {remedy}".strip(),
         )
-    if daemon.fails.is_set() and not event.is_set():
+    if daemon.crash_looping.is_set() and not event.is_set():
         raise Unavailable(
             f"{what} did not come up: {daemon.name} exits right after starting; its log ends "
             f"with:\n{daemon.log_tail()}",

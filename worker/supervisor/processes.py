@@ -38,14 +38,14 @@ class Process:
         return process if process.is_running else None
 
     @classmethod
-    def with_arguments(cls, *alternatives: Sequence[str], besides: "Process | None" = None) -> "Process | None":
+    def with_arguments(cls, *alternatives: Sequence[str], exclude: "Process | None" = None) -> "Process | None":
         """Return a process of this user whose argument list is exactly one of these."""
         expected = [list(arguments) for arguments in alternatives]
-        return next(cls.matching(lambda arguments: arguments in expected, besides=besides), None)
+        return next(cls.matching(lambda arguments: arguments in expected, exclude=exclude), None)
 
     @classmethod
     def matching(
-        cls, predicate: Callable[[list[str]], bool], *, besides: "Process | None" = None
+        cls, predicate: Callable[[list[str]], bool], *, exclude: "Process | None" = None
     ) -> Iterator["Process"]:
         """Yield this user's processes whose arguments, without the program, satisfy `predicate`.
 
@@ -53,7 +53,7 @@ class Process:
         """
         own_namespace = os.stat("/proc/self/ns/pid").st_ino
         for entry in Path("/proc").glob("[0-9]*"):
-            if besides is not None and entry.name == str(besides.pid):
+            if exclude is not None and entry.name == str(exclude.pid):
                 continue
             try:
                 arguments = os.fsdecode((entry / "cmdline").read_bytes()).split("\0")[1:-1]

@@ -28,7 +28,7 @@ LIMIT_FACTOR_RESET_SECONDS = 600.0
 work can eventually finish it. A process that runs for this long resets them."""
 
 _FAILED_STARTS_REPORTED = 2
-"""Report a daemon after this many consecutive exits during startup. `Daemon.fails` only notices quick exits."""
+"""Report a daemon after this many consecutive exits during startup. `Daemon.crash_looping` only notices quick exits."""
 _DUMP_SECONDS = 0.2
 _SPAWNER_SEARCHES = 3
 _SPAWNER_SEARCH_SECONDS = 5.0
@@ -99,13 +99,13 @@ class DaemonMonitor:
     def problem(self) -> str:
         """Why the daemon is unhealthy. It is cleared once a process has finished starting and responds."""
         daemon = self.daemon
-        if daemon.unkillable is not None and (self._problem or daemon.fails.is_set()):
+        if daemon.unkillable is not None and (self._problem or daemon.crash_looping.is_set()):
             channel = wait_channel(daemon.unkillable.pid) or "an unknown function"
             return (
                 f"{daemon.name} (pid {daemon.unkillable.pid}) is blocked in the kernel, in {channel}, and cannot be "
                 "killed; check `dmesg` for a failed disk or network file system, or reboot"
             )
-        if daemon.fails.is_set() or self._failed_starts >= _FAILED_STARTS_REPORTED:
+        if daemon.crash_looping.is_set() or self._failed_starts >= _FAILED_STARTS_REPORTED:
             return f"{daemon.name} cannot start: {daemon.last_error()}"
         return self._problem
 
@@ -151,7 +151,7 @@ class DaemonMonitor:
                 log.info("daemon is responding again", daemon=name)
             self._problem, self._failed_starts = "", 0
             if age_seconds >= BACKOFF_RESET_SECONDS:
-                self.daemon.fails.clear()
+                self.daemon.crash_looping.clear()
             if age_seconds >= LIMIT_FACTOR_RESET_SECONDS:
                 self._limit_factor = 1.0
 

@@ -14,7 +14,7 @@ from pyswarm.common.values.required_volume import RequiredVolume
 
 log = get_logger(__name__)
 
-HeldVolume = str | RequiredVolume
+VolumeProtection = str | RequiredVolume
 """A `RequiredVolume`, or the name of the owning service for a volume that is only protected from pruning."""
 
 
@@ -24,19 +24,22 @@ class KeptVolumes:
     def __init__(self, file: Path, required: RequiredVolumes | None = None) -> None:
         self._file = file
         self._required = required
-        self._volumes: dict[str, HeldVolume] = {**read_kept_volumes(file), **(required.read() if required else {})}
+        self._volumes: dict[str, VolumeProtection] = {
+            **read_kept_volumes(file),
+            **(required.read() if required else {}),
+        }
 
-    def take(self, volumes: Mapping[str, HeldVolume]) -> None:
+    def take(self, volumes: Mapping[str, VolumeProtection]) -> None:
         self._store({**self._volumes, **volumes})
 
-    def keep_only(self, volumes: Mapping[str, HeldVolume]) -> None:
+    def keep_only(self, volumes: Mapping[str, VolumeProtection]) -> None:
         self._store(dict(volumes))
 
     def forget(self, names: Iterable[str]) -> None:
         removed = set(names)
         self._store({name: entry for name, entry in self._volumes.items() if name not in removed})
 
-    def _store(self, volumes: dict[str, HeldVolume]) -> None:
+    def _store(self, volumes: dict[str, VolumeProtection]) -> None:
         if volumes == self._volumes:
             return
         self._volumes = volumes

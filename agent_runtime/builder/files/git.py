@@ -139,4 +139,4 @@ def _clean_checkout(files: Path, keeps_git: bool) -> None:
         for directory, _, names in os.walk(files):
             if ".git" in names:
                 os.unlink(f"{directory}/.git")  # a submodule's
-    chown_to_root(files, evens_modes=True)
+    chown_to_root(files, normalize_modes=True)

@@ -19,7 +19,7 @@ from pyswarm.agent_runtime.image.layers.tar_reader import ENTRIES_MAX
 from pyswarm.agent_runtime.kernel.trees import closing_descriptor, remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.image_config import clean_path
-from pyswarm.common.dockerfile.patterns import is_reached
+from pyswarm.common.dockerfile.patterns import matches_at_or_below
 from pyswarm.common.procfs import machine_identity
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -46,7 +46,7 @@ async def sync_context(directory: Path, session: BuildSession, context: str, onl
         if (
             not only
             or "/" in map(clean_path, only)
-            or not await run_to_completion(partial(is_reached, links, only), takes_long=True)
+            or not await run_to_completion(partial(matches_at_or_below, links, only), takes_long=True)
         ):
             return await _sync(directory, entries, request)
         await _receive_contents(request, [], entries, -1)

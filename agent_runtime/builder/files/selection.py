@@ -134,7 +134,7 @@ def _matches(root: int, pattern: str, *, any_depth: bool) -> Iterator[str]:
     yield from filter(None, paths)
 
 
-def digest_of(selections: Sequence[Selection], *, remembers: bool = False) -> str:
+def digest_of(selections: Sequence[Selection], *, caches_digests: bool = False) -> str:
     """Return a digest of names, kinds, modes, owners, links, attributes and contents. Timestamps are left out."""
     hasher = hashlib.sha256()
     first_names: dict[tuple[int, int], str] = {}
@@ -147,24 +147,24 @@ def digest_of(selections: Sequence[Selection], *, remembers: bool = False) -> st
             elif stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode):
                 first = first_names.setdefault((status.st_dev, status.st_ino), name) if status.st_nlink > 1 else name
                 data = (
-                    _file_fingerprint(root, path, status, remembers),
+                    _file_fingerprint(root, path, status, caches_digests),
                     first if stat.S_ISREG(status.st_mode) else "",
                 )
             hasher.update(ascii((name, status.st_mode, status.st_uid, status.st_gid, data)).encode())
     return hasher.hexdigest()
 
 
-def _file_fingerprint(root: int, path: str, status: os.stat_result, remembers: bool) -> object:
+def _file_fingerprint(root: int, path: str, status: os.stat_result, caches_digests: bool) -> object:
     with closing_descriptor(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=root)) as file:
         names = os.listxattr(file)
         attributes = [(name, os.getxattr(file, name)) for name in sorted(filter(is_kept_attribute, names))]
         if stat.S_ISDIR(status.st_mode):
             return attributes
-        if remembers and _DIGEST_XATTR in names:
+        if caches_digests and _DIGEST_XATTR in names:
             return attributes, os.getxattr(file, _DIGEST_XATTR)
         with open(file, "rb", buffering=0, closefd=False) as stream:
             content = hashlib.file_digest(stream, "sha256").digest()
-        if remembers:
+        if caches_digests:
             with suppress(OSError):  # if there is no space for the attribute, the file is read again next time
                 os.setxattr(file, _DIGEST_XATTR, content)
         return attributes, content

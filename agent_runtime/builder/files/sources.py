@@ -108,7 +108,7 @@ class Sources:
         ) as step:
             sent = await sync_context(cache, self._session, name, self.needed.get(name, ()))
             step.status(f"transferring context: {size(sent)} done")
-        return Tree([str(cache / "files")], remembers=True)
+        return Tree([str(cache / "files")], caches_digests=True)
 
     async def _filtered(self, name: str) -> Tree:
         directory = await self._fetched(name)
@@ -214,7 +214,7 @@ class Sources:
     async def _git_login(self, remote: str) -> dict[str, str]:
         for name in git_login.secrets_for(remote):
             if (value := await self.secret(name)) is not None:
-                return git_login.of_secret(remote, name, value)
+                return git_login.env_for_secret(remote, name, value)
         return {}
 
     async def secret(self, name: str) -> bytes | None:

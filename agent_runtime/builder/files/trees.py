@@ -27,14 +27,14 @@ DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 class Tree(NamedTuple):
     """Files that do not change while a build reads them. `layers` are directories, the lowest first.
 
-    `identity`, if not empty, identifies the contents without reading them. If `remembers` is true, digests may be
+    `identity`, if not empty, identifies the contents without reading them. If `caches_digests` is true, digests may be
     cached in extended attributes, because only the builder can have set those. If `is_overlay` is true, the directories
     are image layers and may contain whiteouts.
     """
 
     layers: Sequence[str]
     identity: str = ""
-    remembers: bool = False
+    caches_digests: bool = False
     is_overlay: bool = False
 
 
@@ -111,13 +111,13 @@ def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None
                 copy_attributes(old_dir, new_dir)
 
 
-def chown_to_root(directory: Path, *, evens_modes: bool = False) -> None:
-    """Chown a tree to root. `evens_modes` sets modes to 0755 for executables and 0644 otherwise, as in git."""
+def chown_to_root(directory: Path, *, normalize_modes: bool = False) -> None:
+    """Chown a tree to root. `normalize_modes` sets modes to 0755 for executables and 0644 otherwise, as in git."""
     for path, directories, files, parent in os.fwalk(directory):
         for name in (*directories, *files, *["."] * (path == str(directory))):
             status = os.lstat(name, dir_fd=parent)
-            mode = (0o755 if status.st_mode & 0o100 else 0o644) if evens_modes else stat.S_IMODE(status.st_mode)
-            if status.st_uid or status.st_gid or evens_modes:
+            mode = (0o755 if status.st_mode & 0o100 else 0o644) if normalize_modes else stat.S_IMODE(status.st_mode)
+            if status.st_uid or status.st_gid or normalize_modes:
                 os.chown(name, 0, 0, dir_fd=parent, follow_symlinks=False)
                 if not stat.S_ISLNK(status.st_mode):
                     os.chmod(name, mode, dir_fd=parent)

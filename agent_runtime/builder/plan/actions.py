@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.builder.plan.steps import Copy, Mounted, Options, Origin, Run, Source
+from pyswarm.agent_runtime.builder.plan.steps import Copy, Options, Origin, ResolvedMount, Run, Source
 from pyswarm.common.dockerfile.flags import Platform, RunMount, changed_mode, run_mount
 from pyswarm.common.dockerfile.image_config import ImageConfigBuilder, clean_path
 from pyswarm.common.dockerfile.instructions import flags_of
@@ -34,7 +34,7 @@ def run_of(instruction: Instruction, scope: Scope) -> Run:
     settings, flags = scope.settings, flags_of(instruction)
     _reject_unsupported_run(instruction, flags, scope)
     words, script = _command(instruction, settings)
-    mounts: dict[object, Mounted] = {}
+    mounts: dict[object, ResolvedMount] = {}
     for number, text in enumerate(flags.get("mount", ())):
         mount = run_mount(text, lambda word: settings.expanded(word, instruction), instruction.place)
         agents = sum(other.mount.kind == "ssh" for other in mounts.values()) if mount.kind == "ssh" else 0
@@ -85,7 +85,7 @@ def _command(instruction: Instruction, settings: ImageConfigBuilder) -> tuple[tu
     return (*settings.shell, path), (path, heredocs[0].text)
 
 
-def _mounted(mount: RunMount, agent_index: int, instruction: Instruction, scope: Scope) -> Mounted:
+def _mounted(mount: RunMount, agent_index: int, instruction: Instruction, scope: Scope) -> ResolvedMount:
     error, options = instruction.place.error, scope.options
     target = mount.target or (f"/run/buildkit/ssh_agent.{agent_index}" if mount.kind == "ssh" else "")
     target = target and clean_path(target, scope.settings.directory)
@@ -97,7 +97,7 @@ def _mounted(mount: RunMount, agent_index: int, instruction: Instruction, scope:
             flag = f"--secret id={mount.id},src=FILE" if mount.kind == "secret" else f"--ssh {mount.id}"
             raise error(f"{mount.kind} {mount.id}: not found", f"Build with {flag}.", f"type={mount.kind}")
     origin = scope.origin(mount.origin, instruction) if mount.origin else "" if mount.kind == "bind" else None
-    return Mounted(replace(mount, target=target, id=mount.id or target, source=clean_path(mount.source)), origin)
+    return ResolvedMount(replace(mount, target=target, id=mount.id or target, source=clean_path(mount.source)), origin)
 
 
 def copy_of(instruction: Instruction, scope: Scope) -> Copy:

@@ -83,7 +83,7 @@ def unused(dockerfile: Dockerfile, options: Options, planned: set[str]) -> tuple
 def epoch(variables: Mapping[str, str]) -> int | None:
     """Raises InvalidArgument."""
     text = variables.get("SOURCE_DATE_EPOCH", "")
-    seconds = whole_number(text, most=_YEAR_10000 - 1)
+    seconds = whole_number(text, maximum=_YEAR_10000 - 1)
     if text and seconds is None:
         raise InvalidArgument(
             f"invalid SOURCE_DATE_EPOCH: {text}", remedy="Use a Unix timestamp, as `date +%s` prints."

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.builder.plan.steps import Action, Copy, Mounted, Run
+from pyswarm.agent_runtime.builder.plan.steps import Action, Copy, ResolvedMount, Run
 
 VERSION = 1
 """Increment this whenever a step would produce different files than before."""
@@ -24,7 +24,7 @@ def key_of(action: Action, parent: str, contents: Sequence[str], epoch: int | No
         sources = tuple(replace(src, value="") if src.kind in ("web", "git") else src for src in action.sources)
         action = replace(action, origin="", sources=sources)
     elif isinstance(action, Run):
-        mounts = tuple(Mounted(replace(mounted.mount, origin="")) for mounted in action.mounts)
+        mounts = tuple(ResolvedMount(replace(mounted.mount, origin="")) for mounted in action.mounts)
         action = replace(action, mounts=mounts, env=tuple(sorted(action.env)))
     return digest(action, parent, contents, epoch)
 

@@ -25,7 +25,7 @@ def secrets_for(remote: str) -> list[str]:
     return [name + suffix for suffix in suffixes for name in (_HEADER, _TOKEN)]
 
 
-def of_secret(remote: str, name: str, value: bytes) -> dict[str, str]:
+def env_for_secret(remote: str, name: str, value: bytes) -> dict[str, str]:
     """Return git's environment to authenticate with a secret that `secrets_for` named. Raises InvalidArgument."""
     text = value.decode("utf-8", "surrogateescape").strip()
     if name.startswith(_TOKEN):

@@ -198,7 +198,7 @@ class _Planner:
         if name.lower() in self._numbers:
             return self.stage(self._numbers[name.lower()], referrer)
         if name.isdecimal():
-            number = whole_number(name, most=len(self._file.stages) - 1)
+            number = whole_number(name, maximum=len(self._file.stages) - 1)
             if number is None:
                 raise referrer.place.error(f"invalid stage index {name}", "Stages are counted from 0.", name)
             return self.stage(number, referrer)

@@ -40,7 +40,7 @@ class BaseImageRef(Struct, frozen=True):
     platform: Platform
 
 
-class Mounted(Struct, frozen=True):
+class ResolvedMount(Struct, frozen=True):
     """A resolved `RUN --mount`. `origin` is the source of a bind mount, or of a cache mount's initial contents."""
 
     mount: RunMount
@@ -54,7 +54,7 @@ class Run(Struct, frozen=True, tag=True):
     env: tuple[str, ...]
     user: str
     directory: str
-    mounts: tuple[Mounted, ...]
+    mounts: tuple[ResolvedMount, ...]
     network: str
     platform: Platform
     script: tuple[str, str] | None = None

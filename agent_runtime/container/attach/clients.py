@@ -23,10 +23,10 @@ _CHUNK_OVERHEAD_BYTES = 128
 
 
 class AttachedClients:
-    """`begun` is set once the container has started or failed to start; `outcome` is set when the run ends."""
+    """`start_attempted` is set once the container has started or failed to start, and `outcome` when the run ends."""
 
     def __init__(self) -> None:
-        self.begun = asyncio.Event()
+        self.start_attempted = asyncio.Event()
         self.has_ended = False
         self.pid = 0
         self.outcome: ContainerOutcome | None = None
@@ -89,13 +89,13 @@ class AttachedClients:
 
     def begin(self, pid: int) -> None:
         self.pid = pid
-        self.begun.set()
+        self.start_attempted.set()
 
     def end(self, outcome: ContainerOutcome | None) -> None:
         """End all subscriptions. No outcome means that the container was removed or the daemon is stopping."""
         self.outcome, self.has_ended, self._resume = outcome, True, None
         self.end_input()
-        self.begun.set()
+        self.start_attempted.set()
         for subscription in self._subscriptions:
             subscription.wakeup.set()
 

@@ -31,7 +31,7 @@ class RestartableAttachment:
         """Yield the attach confirmation, the PID once started, its output, and its exit status or start error."""
         clients = self._clients
         yield pb.ExecOutput(attached=self._attached_at)
-        await clients.begun.wait()
+        await clients.start_attempted.wait()
         if clients.pid:
             yield pb.ExecOutput(pid=clients.pid)
         while (chunk := await self._subscription.next()) is not None:
@@ -49,7 +49,7 @@ class RestartableAttachment:
             elif kind == "close":
                 self._end_input()
             else:
-                await self._clients.begun.wait()
+                await self._clients.start_attempted.wait()
                 if self._clients.has_ended:
                     return
                 if kind == "data" and (stdin := self._input()) is not None:

@@ -98,10 +98,10 @@ def target_for(
 def _files(settings: LogSettings, directory: Path, tasks: asyncio.TaskGroup) -> ContainerLog:
     return ContainerLog(
         directory,
-        largest_file_bytes=settings.largest_file_bytes,
-        most_files=settings.most_files,
+        max_file_bytes=settings.max_file_bytes,
+        max_files=settings.max_files,
         line_overhead_bytes=settings.line_overhead_bytes,
-        packing=tasks if settings.packs_full_files else None,
+        compression_tasks=tasks if settings.compresses_rotated_files else None,
     )
 
 

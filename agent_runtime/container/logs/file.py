@@ -22,31 +22,33 @@ _SAMPLE_BYTES = 1024 * 1024
 
 
 class ContainerLog:
-    """The log in `directory`: up to `most_files` files of `largest_file_bytes` each (0: one unlimited file).
+    """The log in `directory`: up to `max_files` files of `max_file_bytes` each (0: one unlimited file).
 
-    `close` ends all followers; the log can still be read. Full files are compressed in the task group `packing`, if one
-    is given. If `line_overhead_bytes` is set, files are also rotated by Docker's measure of their size
-    (`accounted_bytes`).
+    `close` ends all followers; the log can still be read. Full files are compressed in the task group
+    `compression_tasks`, if one is given. If `line_overhead_bytes` is set, files are also rotated by Docker's measure of
+    their size (`accounted_bytes`).
     """
 
     def __init__(
         self,
         directory: Path,
         *,
-        largest_file_bytes: int,
-        most_files: int,
+        max_file_bytes: int,
+        max_files: int,
         line_overhead_bytes: int = 0,
-        packing: asyncio.TaskGroup | None = None,
+        compression_tasks: asyncio.TaskGroup | None = None,
     ) -> None:
         self.directory = directory
-        self._max_file_bytes = largest_file_bytes
-        self._max_files = most_files
+        self._max_file_bytes = max_file_bytes
+        self._max_files = max_files
         self._line_overhead_bytes = line_overhead_bytes
         self._accounted_bytes = 0
         self._is_at_line_end = True
         self._file: _LogFile | None = None
         self._followers: set[Callable[[], None]] = set()
-        self._compressor = None if packing is None else LogCompressor(lambda: _full_files(directory), packing)
+        self._compressor = (
+            None if compression_tasks is None else LogCompressor(lambda: _full_files(directory), compression_tasks)
+        )
         self.is_closed = False
 
     def take(self, pipe: int, stream: str, now: float) -> int:
@@ -118,7 +120,7 @@ class ContainerLog:
             self._file = None
         self._wake()
 
-    def stop_packing(self) -> None:
+    def stop_compressing(self) -> None:
         """Stop compressing full files, until a later daemon fills the next one."""
         if self._compressor is not None:
             self._compressor.stop()

@@ -77,7 +77,7 @@ class Line(NamedTuple):
     def lines(self) -> int:
         return newlines(self.data) + 1
 
-    def each(self) -> "Iterator[Line]":
+    def split_lines(self) -> "Iterator[Line]":
         return (Line(self.timestamp, self.stream, data) for data in self.data.split(b"\n"))
 
     def without(self, lines: int) -> "Line":
@@ -89,7 +89,7 @@ class Line(NamedTuple):
         return self if self.lines <= lines else self._replace(data=b"\n".join(self.data.split(b"\n", lines)[:lines]))
 
 
-class Unfinished(Line):
+class UnterminatedLine(Line):
     """A single line without a terminating newline: the end of the output, or part of a line that is too long."""
 
     __slots__ = ()
@@ -167,13 +167,13 @@ class LineSplitter:
         """Emit the first part of a line that exceeds the maximum length."""
         if partial.length > self._max_line_bytes:
             data = b"".join(partial.parts)
-            lines.append(Unfinished(partial.timestamp, chunk.stream, data[: self._max_line_bytes]))
+            lines.append(UnterminatedLine(partial.timestamp, chunk.stream, data[: self._max_line_bytes]))
             partial.timestamp, partial.parts, partial.length = chunk.timestamp, [], 0
             partial.add(data[self._max_line_bytes :])
 
     def rest(self) -> list[Line]:
         """Return the unterminated lines, once the output has ended."""
         pending = [(stream, line) for stream, line in self._partial.items() if not line.is_skipped]
-        lines: list[Line] = [Unfinished(line.timestamp, stream, b"".join(line.parts)) for stream, line in pending]
+        lines: list[Line] = [UnterminatedLine(line.timestamp, stream, b"".join(line.parts)) for stream, line in pending]
         self._partial.clear()
         return sorted(lines)

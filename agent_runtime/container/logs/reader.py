@@ -106,7 +106,7 @@ async def _count(
     size, joined = 0, not since and not until
     try:
         while (read := lookahead.read(joined=joined)) is not None:
-            if lookahead.was_overtaken():
+            if lookahead.missed_files():
                 splitter.forget()
             lost = splitter.lost
             lines = splitter.cut(*read)
@@ -133,7 +133,7 @@ def _read_batch(
     lines: list[Line] = []
     size = 0
     while size < _BATCH_BYTES and (read := cursor.read(joined=joined)) is not None:
-        if cursor.was_overtaken():
+        if cursor.missed_files():
             splitter.forget()
             selector.skip(0)
         lines += selector.apply(splitter.cut(*read))
@@ -226,7 +226,7 @@ class LogCursor:
         self._chunks: deque[LogChunk] = deque()
         self._was_overtaken = False
 
-    def was_overtaken(self) -> bool:
+    def missed_files(self) -> bool:
         """Whether unread files were deleted by rotation since the last call."""
         overtaken, self._was_overtaken = self._was_overtaken, False
         return overtaken

@@ -5,7 +5,7 @@ from contextlib import aclosing
 
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.logs.drivers import details_of
-from pyswarm.agent_runtime.container.logs.format import Line, Unfinished
+from pyswarm.agent_runtime.container.logs.format import Line, UnterminatedLine
 from pyswarm.agent_runtime.container.logs.reader import read_log
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -21,13 +21,13 @@ async def log_records(entry: Entry, request: pb.ReadLogsRequest, *, now: float) 
                 yield pb.LogRecord(pieces=[_log_piece_message(line) for line in lines], details=details)
                 continue
             for line in lines:
-                for timestamp, stream, data in line.each():
+                for timestamp, stream, data in line.split_lines():
                     yield pb.LogRecord(timestamp=timestamp, stream=stream, data=data, details=details)
 
 
 def _log_piece_message(line: Line) -> types.LogLines:
     at, stream, data = line
-    return types.LogLines(timestamp=at, stream=stream, data=data, unfinished=isinstance(line, Unfinished))
+    return types.LogLines(timestamp=at, stream=stream, data=data, unfinished=isinstance(line, UnterminatedLine))
 
 
 def _batches(entry: Entry, request: pb.ReadLogsRequest, *, now: float) -> AsyncGenerator[list[Line]]:

@@ -66,8 +66,8 @@ class Relay:
         self._container_id = container_id
         self._sink = sink
         self._is_blocking = settings.is_blocking
-        self._may_be_absent = settings.may_be_absent
-        self._retries = settings.may_be_absent or settings.splunk is not None
+        self._may_be_absent = settings.connects_async
+        self._retries = settings.connects_async or settings.splunk is not None
         self._is_retrying = False
         self._buffer_bytes = (
             _BLOCKING_BUFFER_BYTES if self._is_blocking and not self._retries else settings.buffer_bytes
@@ -134,7 +134,7 @@ class Relay:
         return self._is_blocking and not self._is_retrying
 
     def _enqueue(self, lines: Sequence[Line]) -> None:
-        for line in (single for joined in lines for single in joined.each()):
+        for line in (single for joined in lines for single in joined.split_lines()):
             cost = len(line.data) + _LINE_OVERHEAD_BYTES
             if not self._blocks_when_full and self._lines and self._size + cost > self._buffer_bytes:
                 self._drop(1, "the collector is slow or down, and the buffer is full")

@@ -66,7 +66,7 @@ def owner_directory(root: Path, config: pb.ContainerConfig) -> str:
 
 def existing_directory(root: Path, record: ContainerRecord) -> str:
     """Return the directory with a container's files; "" if it has not run with them yet."""
-    if not record.started_at and not (record.former and record.former.started_at):
+    if not record.started_at and not (record.previous_run and record.previous_run.started_at):
         return ""
     directory = f"{root}/{record.id}"
     return owner_directory(root, record.config) or (directory if os.path.exists(f"{directory}/hosts") else "")
@@ -78,7 +78,7 @@ def write(calls: SyscallBatch, directory: int, contents: Mapping[str, str], *, m
         data = content.encode()
         file = calls.call("openat", directory, name.encode(), _CREATE, 0o644)
         calls.call("fchmod", file, 0o644)  # regardless of the umask
-        calls.call("write", file, data, len(data), least=len(data))
+        calls.call("write", file, data, len(data), min_result=len(data))
         # Not O_TRUNC: containers that share the file would see it empty, and ext4 would flush it when it is closed.
         calls.call("ftruncate", file, len(data))
         calls.close(file)

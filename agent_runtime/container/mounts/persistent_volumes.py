@@ -84,7 +84,7 @@ class PersistentVolumes:
 
     def _populate(self, record: ContainerRecord) -> None:
         state_path = str(self._preparer.state.path(record.id))
-        rootfs = self._preparer.overlay(record, state_path, record.created.layers, only_to_read=True)
+        rootfs = self._preparer.overlay(record, state_path, record.created.layers, read_only=True)
         try:
             for mount in _volumes_of(record):
                 if not origin_of(mount.volume).is_mounted and not self._volumes.origin_of(mount.source).is_mounted:

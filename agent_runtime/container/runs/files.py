@@ -40,7 +40,7 @@ a daemon that is killed in between leaves one of these two states.
 
 def reset(directory: Path, record: ContainerRecord, previous: PreviousRun | None) -> None:
     """Reset a container that is not running to the created state. Raises OSError."""
-    if previous is not None and previous != record.former:
+    if previous is not None and previous != record.previous_run:
         _replace(directory, _PREVIOUS_RUN, msgspec.json.encode(previous))
     for name in _PER_RUN_FILES:
         with suppress(FileNotFoundError):
@@ -89,7 +89,7 @@ def load_into(directory: Path, record: ContainerRecord) -> ContainerRecord:
     with suppress(msgspec.DecodeError):
         previous = msgspec.json.decode(_read(directory, _PREVIOUS_RUN), type=PreviousRun)
     was_stopped = record.process is not None and (directory / _WAS_STOPPED).exists()
-    return replace(record, config=config, former=previous, was_stopped=was_stopped)
+    return replace(record, config=config, previous_run=previous, was_stopped=was_stopped)
 
 
 def _read(directory: Path, name: str) -> bytes:

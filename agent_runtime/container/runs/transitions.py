@@ -40,7 +40,7 @@ async def prepare_next_run(inventory: Inventory, entry: Entry, network: pb.Start
 def record_failed_start(inventory: Inventory, entry: Entry, outcome: ContainerOutcome) -> None:
     """Record a failed start: the container stays created, with the timestamps of its previous run."""
     record = entry.record
-    previous = record.former or PreviousRun(0.0, ContainerOutcome(0, 0.0))
+    previous = record.previous_run or PreviousRun(0.0, ContainerOutcome(0, 0.0))
     failed = PreviousRun(
         previous.started_at, ContainerOutcome(outcome.exit_code, previous.outcome.finished_at, error=outcome.error)
     )

@@ -37,7 +37,7 @@ _FIRST_FREE_DESCRIPTOR = 10
 _encode, _decode = msgspec.json.Encoder().encode, msgspec.json.Decoder().decode
 
 
-class StartGate:
+class StartBarrierHandle:
     """The start barrier of a held container: a pipe (the gate) on which its process blocks just before execve.
 
     The daemon releases it directly, without a request to the spawner. `record` is the container's process.json, not yet
@@ -50,7 +50,7 @@ class StartGate:
         container_id: str,
         record: dict[str, Any],
         owned: set[str],
-        gates: dict[str, "StartGate"],
+        gates: dict[str, "StartBarrierHandle"],
         gate: int,
         report: int,
     ) -> None:
@@ -105,7 +105,7 @@ class Started:
 
     process: ProcessId
     at: float
-    gate: StartGate | None = None
+    gate: StartBarrierHandle | None = None
 
 
 class StartFailed(Exception):
@@ -140,12 +140,12 @@ class SpawnerClient:
         self._execs: dict[str, asyncio.Future[int | None]] = {}
         self._terminals: dict[str, asyncio.Future[int | None]] = {}
         self._can_hold_terminals = False
-        self.hands_over_gates = False
+        self.can_hold_containers = False
         """Whether the connected spawner can hold a container until the daemon starts it. Older spawners cannot."""
         self.accepts_pauses = False
         self._can_join_pid_namespace = False
         self._starting: dict[str, asyncio.Future[Started]] = {}
-        self._gates: dict[str, StartGate] = {}
+        self._gates: dict[str, StartBarrierHandle] = {}
         self._hello: asyncio.Future[dict[str, Any]] | None = None
         self._connecting = asyncio.Lock()
         self._writable = asyncio.Event()
@@ -185,7 +185,7 @@ class SpawnerClient:
                 )
             self.pid, self.owned = hello["pid"], set(hello["containers"])
             self._can_hold_terminals = hello.get("holds_terminals", False)
-            self.hands_over_gates = hello.get("hands_over_gates", False)
+            self.can_hold_containers = hello.get("hands_over_gates", False)
             self._can_join_pid_namespace = hello.get("joins_pids", False)
             self.accepts_pauses = hello.get("accepts_pauses", False)
 
@@ -255,14 +255,14 @@ class SpawnerClient:
         *,
         into_cgroup: bool,
         terminal: bool,
-        when_sent: Callable[[], None],
+        on_sent: Callable[[], None],
         seconds: float,
         joins_pid_namespace: bool = False,
         pauses: bool = False,
     ) -> Started:
         """Start a container, and return once it has reached execve. `protocol.py` describes the descriptors.
 
-        The caller still owns them, and should close them in `when_sent`: closing an overlay's last descriptor takes a
+        The caller still owns them, and should close them in `on_sent`: closing an overlay's last descriptor takes a
         millisecond, and at that point others are still open. Raises StartFailed, Unavailable if the spawner is gone, or
         TimeoutError after `seconds`.
         """
@@ -277,7 +277,7 @@ class SpawnerClient:
             "start",
             container_id,
             descriptors,
-            when_sent,
+            on_sent,
             seconds,
             into_cgroup=into_cgroup,
             terminal=terminal,
@@ -292,12 +292,12 @@ class SpawnerClient:
         *,
         into_cgroup: bool,
         terminal: bool,
-        when_sent: Callable[[], None],
+        on_sent: Callable[[], None],
         seconds: float,
-    ) -> StartGate:
+    ) -> StartBarrierHandle:
         """Like `start`, but the container waits at its start barrier. It exits if this daemon disconnects."""
         held = await self._begin(
-            "hold", container_id, descriptors, when_sent, seconds, into_cgroup=into_cgroup, terminal=terminal
+            "hold", container_id, descriptors, on_sent, seconds, into_cgroup=into_cgroup, terminal=terminal
         )
         assert held.gate is not None, "the response to a hold has a gate"
         return held.gate
@@ -334,7 +334,7 @@ class SpawnerClient:
         op: str,
         name: str,
         descriptors: Sequence[int],
-        when_sent: Callable[[], None] = lambda: None,
+        on_sent: Callable[[], None] = lambda: None,
         seconds: float = _REQUEST_TIMEOUT_SECONDS,
         **extra: bool,
     ) -> Started:
@@ -345,7 +345,7 @@ class SpawnerClient:
         self._starting[name] = started
         try:
             await self._send({"op": op, "id": name, **extra}, descriptors)
-            when_sent()
+            on_sent()
             # The remaining work overlaps with the spawner's.
             timer = loop.call_later(seconds, _time_out, started)
             try:
@@ -449,7 +449,7 @@ class SpawnerClient:
         elif not descriptors:
             future.set_exception(StartFailed(-1, errno.EMFILE))
         else:
-            gate = StartGate(message["id"], message["record"], self.owned, self._gates, *descriptors)
+            gate = StartBarrierHandle(message["id"], message["record"], self.owned, self._gates, *descriptors)
             future.set_result(Started(gate.process, 0.0, gate))
 
     def _handle_loss(self) -> None:

@@ -229,11 +229,11 @@ class Spawner:
                 _read_all(program_file),
                 slots,
                 into_cgroup=cgroup,
-                beside=pid_namespace_pidfd,
+                pid_namespace=pid_namespace_pidfd,
                 native=self.is_native,
                 shares_memory=not is_held,
                 others_from=_FIRST_LONG_LIVED_FD,
-                opens_gate=is_held or message.get("pauses", False),
+                release_at_once=is_held or message.get("pauses", False),
             )
         except (OSError, ValueError) as error:
             print(f"cannot clone {container_id}: {error}", file=sys.stderr, flush=True)

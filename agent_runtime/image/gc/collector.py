@@ -35,21 +35,22 @@ _RECHECK_SECONDS = 3600.0
 class ImageCollector:
     """`used_at` maps image IDs to their last use. `in_use` returns the IDs that containers use or are about to use.
 
-    `kept` is the agent's file of the images that the cluster needs here. `on_removed` is called with each removed ID.
+    `pinned_file` is the agent's file of the images that the cluster needs here. `on_removed` is called with each
+    removed ID.
     """
 
     def __init__(
         self,
         store: ImageStore,
         *,
-        kept: Path,
+        pinned_file: Path,
         used_at: Mapping[str, float],
         in_use: Callable[[], set[str]],
         on_removed: Callable[[str], None],
         clock: Clock,
     ) -> None:
         self._store = store
-        self._pinned_file = kept
+        self._pinned_file = pinned_file
         self._used_at = used_at
         self._in_use = in_use
         self._on_removed = on_removed
@@ -68,7 +69,7 @@ class ImageCollector:
             mark_percent=mark_percent,
             used_bytes=disk.used_bytes,
             free_bytes=disk.free_bytes,
-            turns=[pb.ImageGcCandidate(id=item.image.id, frees_bytes=item.frees) for item in evictions],
+            turns=[pb.ImageGcCandidate(id=item.image.id, frees_bytes=item.freed_bytes) for item in evictions],
             stays={image: reason for image, reason in reasons.items() if image not in to_evict},
             used_at={item.id: item.used_at for item in images},
         )
@@ -94,7 +95,7 @@ class ImageCollector:
             if not removed:
                 return
             await self._store.remove_all({eviction.image.id for eviction in removed})
-            for image, freed_bytes in ((eviction.image, eviction.frees) for eviction in removed):
+            for image, freed_bytes in ((eviction.image, eviction.freed_bytes) for eviction in removed):
                 log.info(
                     "removed an image to free disk space", image=image.id, sources=image.sources, bytes=freed_bytes
                 )
@@ -108,7 +109,7 @@ class ImageCollector:
             registry, now = parse_reference(source).registry, self._clock.monotonic()
             try:
                 async with asyncio.timeout(_REGISTRY_TIMEOUT_SECONDS):
-                    await self._store.must_be_in_registry(source)
+                    await self._store.check_in_registry(source)
                 return True
             except NotFound:
                 self._refusals[source] = now, f"{registry} no longer has it"
@@ -164,5 +165,5 @@ def _by_id(catalogue: Catalogue) -> dict[str, dict[str, list[str]]]:
     """Return each image's names by manifest: it may have come from both a registry and an archive."""
     images = defaultdict[str, dict[str, list[str]]](dict)
     for digest, names in catalogue.references.by_digest().items():
-        images[catalogue.info(digest).listed.id][digest] = names
+        images[catalogue.info(digest).summary.id][digest] = names
     return images

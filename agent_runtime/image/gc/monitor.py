@@ -57,15 +57,15 @@ class ImageGcMonitor:
 
     def _record_use(self) -> None:
         catalogue, now, used = self._store.writer.catalogue, self._clock.now(), self._in_use()
-        self._inventory.wanted_images.clear()
-        ids = {digest: catalogue.info(digest).listed.id for digest in catalogue.references.digests()}
+        self._inventory.recently_used_images.clear()
+        ids = {digest: catalogue.info(digest).summary.id for digest in catalogue.references.digests()}
         for removed_id in self._used_at.keys() - ids.values():
             del self._used_at[removed_id]
         self._used_at |= dict.fromkeys(used, now)
         catalogue.references.origins.used([digest for digest, image in ids.items() if image in used], now)
 
     def _in_use(self) -> set[str]:
-        return {entry.record.created.image_id for entry in self._inventory} | self._inventory.wanted_images
+        return {entry.record.created.image_id for entry in self._inventory} | self._inventory.recently_used_images
 
     def _disk_usage(self) -> DiskUsage:
         disk = os.statvfs(self._paths.runtime)
@@ -77,7 +77,7 @@ class ImageGcMonitor:
 
         return ImageCollector(
             self._store,
-            kept=self._paths.kept_images_file,
+            pinned_file=self._paths.kept_images_file,
             used_at=self._used_at,
             in_use=self._in_use,
             on_removed=lambda image: self._inventory.events.emit_for("image", "delete", image, {"name": image}),

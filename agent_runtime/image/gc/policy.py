@@ -43,10 +43,10 @@ class DiskUsage(Struct, frozen=True):
 
 
 class Eviction(Struct, frozen=True):
-    """`frees` is the number of bytes freed by removing the image, once those before it are removed."""
+    """`freed_bytes` is the number of bytes freed by removing the image, once those before it are removed."""
 
     image: Candidate
-    frees: int
+    freed_bytes: int
 
 
 def retention_reason(image: Candidate, *, now: float) -> str:
@@ -95,5 +95,5 @@ def select_evictions(evictions: Sequence[Eviction], target_bytes: int) -> list[E
         if target_bytes <= 0:
             break
         selected.append(eviction)
-        target_bytes -= eviction.frees
+        target_bytes -= eviction.freed_bytes
     return selected

@@ -22,7 +22,7 @@ def create_file(parent: int, name: str, content: bytes, *, owner: tuple[int, int
     """
     calls = SyscallBatch()
     file = calls.call("openat", parent, os.fsencode(name), NEW_FILE, 0o600)
-    calls.call("write", file, content, len(content), least=len(content))
+    calls.call("write", file, content, len(content), min_result=len(content))
     calls.call("fchownat", file, b"", *owner, n.AT_EMPTY_PATH)
     calls.call("fchmod", file, mode)  # a change of owner clears the setuid bit
     calls.call("utimensat", file, 0, _TIMESPEC.pack(mtime, 0) * 2, 0)

@@ -37,14 +37,14 @@ def is_kept_attribute(name: str) -> bool:
 
 
 def packed(
-    upper: int, changes: Sequence[Change], *, latest: int | None = None, tidies: bool = False
+    upper: int, changes: Sequence[Change], *, latest: int | None = None, normalize: bool = False
 ) -> Iterator[TarChunk]:
     """Yield the tar archive of a directory's changes, with times clamped to `latest`.
 
-    If `tidies` is true, the directory is also modified to match what the archive would unpack to; nothing else may be
-    writing to it. Raises OSError, FailedPrecondition.
+    If `normalize` is true, the directory is also modified to match what the archive would unpack to; nothing else may
+    be writing to it. Raises OSError, FailedPrecondition.
     """
-    if tidies:
+    if normalize:
         _remove_ignored(upper, changes)
         top = f"/proc/self/fd/{upper}"
         _drop_attributes(top, os.listxattr(top), is_opaque=False)
@@ -59,12 +59,12 @@ def packed(
                     f"a layer cannot contain /{change.path}",
                     remedy=f"Rename it: {WHITEOUT} is the prefix of whiteout files.",
                 )
-            yield from _item(upper, change, first_names, latest, tidies)
+            yield from _item(upper, change, first_names, latest, normalize)
     yield TarChunk(bytes(2 * tarfile.BLOCKSIZE))
 
 
 def _item(
-    upper: int, change: Change, first_names: dict[tuple[int, int], str], latest: int | None, tidies: bool
+    upper: int, change: Change, first_names: dict[tuple[int, int], str], latest: int | None, normalize: bool
 ) -> Iterator[TarChunk]:
     flags = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
     try:
@@ -83,7 +83,7 @@ def _item(
             f"SCHILY.xattr.{attribute}": os.getxattr(file, attribute).decode("utf-8", "surrogateescape")
             for attribute in sorted(filter(is_kept_attribute, attributes))
         }
-        if tidies:
+        if normalize:
             _drop_attributes(file, attributes, is_opaque=change.is_opaque)
             os.utime(file, (entry.mtime, entry.mtime))
         if entry.isreg() and status.st_nlink > 1:

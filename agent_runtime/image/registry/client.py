@@ -21,7 +21,7 @@ from pyswarm.agent_runtime.image.registry import transport as web_module
 from pyswarm.agent_runtime.image.registry.auth_challenges import Challenge, read_challenges
 from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login
 from pyswarm.agent_runtime.image.registry.mirrors import Mirror
-from pyswarm.agent_runtime.image.registry.rate_limit import is_used_up, rate_limit_error
+from pyswarm.agent_runtime.image.registry.rate_limit import is_quota_exhausted, rate_limit_error
 from pyswarm.agent_runtime.image.registry.retries import Retries, StatusCallback, retry_after_seconds
 from pyswarm.agent_runtime.image.registry.transport import Body, HttpTransport, ResponseTimeout
 from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, ImageReference
@@ -55,13 +55,13 @@ class Registry:
         *,
         login: Login = ANONYMOUS,
         on_status: StatusCallback = _ignore_status,
-        reads: Sequence[str] = (),
+        pull_scopes: Sequence[str] = (),
         is_push: bool = False,
         mirror: Mirror | None = None,
     ) -> None:
-        """`on_status` receives status lines while a request waits. `reads` lists other repositories for which tokens
-        must grant pull access. If a `mirror` is given, requests go to it instead of the registry, and `login` is for
-        the mirror.
+        """`on_status` receives status lines while a request waits. `pull_scopes` lists other repositories for which
+        tokens must grant pull access. If a `mirror` is given, requests go to it instead of the registry, and `login` is
+        for the mirror.
         """
         self._reference = reference
         self._web = web
@@ -76,7 +76,7 @@ class Registry:
         self._base = _normalized(f"{scheme}://{self._host}/v2" if mirror is None else mirror.api_root)
         self._login = login
         self._on_status = on_status
-        self._reads = tuple(reads)
+        self._reads = tuple(pull_scopes)
         self._authorization = f"Bearer {login.registry_token}" if login.registry_token else ""
         self._session: aiohttp.ClientSession | None = None
 
@@ -106,7 +106,7 @@ class Registry:
         """
         path, subject = f"{self._reference.repository}/manifests/{tag_or_digest}", str(self._reference)
         async with self.request(
-            "HEAD", path, subject, self._manifest_retries(), headers={"Accept": ACCEPT}, good=_HEAD_STATUSES
+            "HEAD", path, subject, self._manifest_retries(), headers={"Accept": ACCEPT}, ok_statuses=_HEAD_STATUSES
         ) as response:
             digest = response.headers.get("Docker-Content-Digest", "")
             return digest if response.status == 200 and is_digest(digest) else ""
@@ -183,7 +183,7 @@ class Registry:
         *,
         headers: Mapping[str, str] = MappingProxyType({}),
         body: Callable[[], Body] | None = None,
-        good: Sequence[int] = (200, 206),
+        ok_statuses: Sequence[int] = (200, 206),
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Yield a successful response, answering one authentication challenge and retrying transient failures.
 
@@ -215,7 +215,7 @@ class Registry:
                     if may_require_tls and _asks_for_tls(response, address) and await self._switch_to_tls():
                         continue
                     self._may_require_tls = False
-                    if response.status in good:
+                    if response.status in ok_statuses:
                         yield response
                         return
                     failure = await self._error_for(response, subject, is_manifest="/manifests/" in path)
@@ -267,7 +267,7 @@ class Registry:
         if response.status not in _TRANSIENT_STATUSES or (self._is_mirror and seconds is not None):
             raise failure
         if seconds is None:
-            if response.status == 429 and is_used_up(response.headers):
+            if response.status == 429 and is_quota_exhausted(response.headers):
                 raise failure
             return False
         if not retries.may_wait(seconds):

@@ -53,7 +53,7 @@ class KeyedLocks:
 
 
 @dataclass(frozen=True)
-class Pulled:
+class PullResult:
     """`digest` is the manifest's digest. `resolved_digest` is what the reference resolves to, which may be an index."""
 
     digest: str
@@ -80,7 +80,7 @@ class Puller:
 
     async def pull(
         self, registry: Registry, ref: ImageReference, progress: Progress, *, with_recipes: bool, platform: str = ""
-    ) -> Pulled:
+    ) -> PullResult:
         """Fetch a whole image, with its recipes if requested.
 
         Raises NotFound, PermissionDenied, Unavailable, InvalidArgument, WrongDigest, ResourceExhausted.
@@ -96,7 +96,7 @@ class Puller:
             with self.downloads.image(top_digest, documents):
                 await self._fetch(registry, ref, documents, progress, with_recipes)
                 await asyncio.to_thread(self._content.put, data)
-        return Pulled(digest, top_digest, tuple(index_digest for index_digest, _ in indexes[1:]))
+        return PullResult(digest, top_digest, tuple(index_digest for index_digest, _ in indexes[1:]))
 
     async def _indexes_and_manifest(self, registry: Registry, ref: ImageReference, platform: str) -> dict[str, bytes]:
         """Return documents by digest, from the one that the reference resolves to down to the platform's manifest.

@@ -30,7 +30,7 @@ from pyswarm.common.values.image_reference import ImageReference
 from pyswarm.proto.errors import NotFound, PermissionDenied, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-LAYERS_AT_ONCE = 5
+MAX_CONCURRENT_UPLOADS = 5
 REPOSITORIES_MAX = 5
 """Maximum number of other repositories to try for an image's blobs."""
 ALTERNATIVE_BLOBS_MAX = 3
@@ -45,7 +45,7 @@ Report = Callable[[pb.PushProgress], None]
 class Connect(Protocol):
     """Opens a client for a repository, with the node's login."""
 
-    def __call__(self, ref: ImageReference, *, reads: Iterable[str] = ()) -> Awaitable[Registry]: ...
+    def __call__(self, ref: ImageReference, *, pull_scopes: Iterable[str] = ()) -> Awaitable[Registry]: ...
 
 
 class Layer(Struct, frozen=True):
@@ -70,13 +70,13 @@ class Layer(Struct, frozen=True):
         return "nondistributable" in self.blob.media_type or "foreign" in self.blob.media_type
 
 
-class Pushed(Struct, frozen=True):
-    """What a tag now resolves to in its registry. `former` is the image's digest before the push."""
+class PushResult(Struct, frozen=True):
+    """What a tag now resolves to in its registry. `previous_digest` is the image's digest before the push."""
 
     tag: str
     digest: str
     size: int
-    former: str
+    previous_digest: str
 
 
 class Pusher:
@@ -109,7 +109,7 @@ class Pusher:
             relay_sources = [repo for repo in origins if repo.name != target.name][:REPOSITORIES_MAX]
         else:
             relay_sources = []
-        async with await self._connect(target, reads=mount_sources) as registry:
+        async with await self._connect(target, pull_scopes=mount_sources) as registry:
             upload = Upload(registry, target.repository)
             blobs = await self._push_layers(upload, stack, relay_sources, mount_sources, compression, report)
             await upload.small_blob(self._catalogue.config_of(image))
@@ -129,7 +129,7 @@ class Pusher:
         compression: str,
         report: Report,
     ) -> list[Descriptor]:
-        slots = asyncio.Semaphore(LAYERS_AT_ONCE)
+        slots = asyncio.Semaphore(MAX_CONCURRENT_UPLOADS)
 
         async def push(layer: Layer) -> Descriptor:
             def on_status(status: str, sent: int = 0) -> None:

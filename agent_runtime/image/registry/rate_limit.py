@@ -14,7 +14,7 @@ from pyswarm.proto.errors import Unavailable
 _QUOTA = re.compile(r" *([0-9]{1,9})(?![0-9])(?: *; *w=([0-9]{1,9}))?")
 
 
-def is_used_up(headers: Mapping[str, str]) -> bool:
+def is_quota_exhausted(headers: Mapping[str, str]) -> bool:
     """Whether the quota is exhausted, rather than the registry briefly overloaded."""
     remaining = _QUOTA.match(headers.get("RateLimit-Remaining", ""))
     return remaining is not None and int(remaining[1]) == 0

@@ -26,7 +26,7 @@ class Upload:
                 f"{self._repository}/blobs/{digest}",
                 _describe(digest),
                 Retries(),
-                good=(200, 302, 303, 307, 308),
+                ok_statuses=(200, 302, 303, 307, 308),
             ):
                 return True
         except NotFound:
@@ -35,7 +35,9 @@ class Upload:
     async def mount(self, digest: str, repository: str) -> bool:
         """Mount a blob from another repository. Return False if it is missing there or the registry declines."""
         location = f"{self._repository}/blobs/uploads/?mount={quote(digest)}&from={quote(repository, safe='')}"
-        async with self._registry.request("POST", location, _describe(digest), Retries(), good=(201, 202)) as response:
+        async with self._registry.request(
+            "POST", location, _describe(digest), Retries(), ok_statuses=(201, 202)
+        ) as response:
             mounted, upload_url = response.status == 201, response.headers.get("Location", "")
         if not mounted and upload_url:
             await self._cancel(upload_url)
@@ -59,17 +61,23 @@ class Upload:
 
         while True:
             start_url = f"{self._repository}/blobs/uploads/"
-            async with self._registry.request("POST", start_url, subject, retries, good=(202,)) as response:
+            async with self._registry.request("POST", start_url, subject, retries, ok_statuses=(202,)) as response:
                 location = response.headers["Location"]
             # It is unknown how much of a failed request arrived, so it must not be resent to the same location.
             try:
                 async with self._registry.request(
-                    "PATCH", location, subject, NoRetries(), headers=_OCTET_STREAM, body=checked_body, good=(202, 204)
+                    "PATCH",
+                    location,
+                    subject,
+                    NoRetries(),
+                    headers=_OCTET_STREAM,
+                    body=checked_body,
+                    ok_statuses=(202, 204),
                 ) as response:
                     location = response.headers.get("Location", location)
                 finish_url = f"{location}{'&' if '?' in location else '?'}digest={quote(digest())}"
                 async with self._registry.request(
-                    "PUT", finish_url, subject, NoRetries(), headers=_OCTET_STREAM, good=(201, 204)
+                    "PUT", finish_url, subject, NoRetries(), headers=_OCTET_STREAM, ok_statuses=(201, 204)
                 ):
                     return
             except (NotFound, Unavailable) as error:  # an unknown upload may already have completed
@@ -92,14 +100,16 @@ class Upload:
         location, headers = f"{self._repository}/manifests/{tag}", {"Content-Type": media_type}
         async with self._registry.request(
             "PUT", location, f"the manifest of {self._repository}:{tag}", Retries(), headers=headers, body=lambda: data,
-            good=(200, 201, 202),
+            ok_statuses=(200, 201, 202),
         ):  # fmt: skip
             return
 
     async def _cancel(self, location: str) -> None:
         """Cancel an upload that is not needed. Registries would otherwise keep it for days."""
         with suppress(NotFound, Unavailable):
-            async with self._registry.request("DELETE", location, "an upload", NoRetries(), good=(200, 202, 204)):
+            async with self._registry.request(
+                "DELETE", location, "an upload", NoRetries(), ok_statuses=(200, 202, 204)
+            ):
                 return
 
 

@@ -11,7 +11,13 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import small_files
 from pyswarm.agent_runtime.kernel.cgroups import device_filter
-from pyswarm.agent_runtime.kernel.cgroups.limits import DEVICES_ALLOWED_ONLY, Limits, Setting, v1_allow_devices, v1_name
+from pyswarm.agent_runtime.kernel.cgroups.limits import (
+    DEFAULT_DEVICE_SETTINGS,
+    Limits,
+    Setting,
+    v1_allow_devices,
+    v1_name,
+)
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.cgroups.view import inherit_cpus
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
@@ -49,7 +55,7 @@ def create_separate(cgroups: Cgroups, name: str, parent: str, limits: Limits, de
     if "devices" in cgroups.layout.v1:
         directory = cgroups.layout.v1["devices"] / parent / name
         allowed = v1_allow_devices(("a",) if devices is None else devices)
-        for setting in allowed if devices is None else (*DEVICES_ALLOWED_ONLY, *allowed):
+        for setting in allowed if devices is None else (*DEFAULT_DEVICE_SETTINGS, *allowed):
             small_files.write_kernel_file(directory / setting.file, setting.value.encode())
     elif devices is not None and cgroups.layout.unified and not in_user_namespace():
         rules = (*device_filter.DEFAULT_RULES, *map(device_filter.parse_allow_rule, devices))
@@ -132,7 +138,7 @@ def missing_features(cgroups: Cgroups) -> frozenset[str]:
             return (root / v1_file).exists() or any(root.glob(f"*/{v1_file}"))
         return parent is not None and bool(v2_file) and (parent / v2_file).exists()
 
-    controllers = "" if unified is None else (unified / cgroups.given / "cgroup.controllers").read_text()
+    controllers = "" if unified is None else (unified / cgroups.delegated_root / "cgroup.controllers").read_text()
     support = {
         kernel_support.SWAP: has("memory", "memory.memsw.limit_in_bytes", "memory.swap.max"),
         kernel_support.SWAPPINESS: has("memory", "memory.swappiness"),
@@ -150,5 +156,7 @@ def available(cgroups: Cgroups, resource: str) -> str:
     v1, unified = cgroups.optional.get("cpuset"), cgroups.layout.unified
     if v1 is None and unified is None:
         raise OSError(errno.ENOENT, "no cpuset controller")
-    file = v1 / f"cpuset.{resource}" if v1 else Path(unified or "", cgroups.given, f"cpuset.{resource}.effective")
+    file = (
+        v1 / f"cpuset.{resource}" if v1 else Path(unified or "", cgroups.delegated_root, f"cpuset.{resource}.effective")
+    )
     return file.read_text().strip()

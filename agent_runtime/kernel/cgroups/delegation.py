@@ -14,10 +14,12 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 
 @dataclass(frozen=True)
 class CgroupParent:
-    """`parent` holds the containers' cgroups. `given` is its delegated prefix, above which nothing may be written."""
+    """`parent` holds the containers' cgroups. `delegated_root` is its delegated prefix, above which nothing may be
+    written.
+    """
 
     parent: str
-    given: str = ""
+    delegated_root: str = ""
 
 
 def find_parent(configured: str, layout: Layout, delegation_file: Path) -> CgroupParent:

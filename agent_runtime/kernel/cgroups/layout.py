@@ -8,7 +8,7 @@ from pyswarm.proto.errors import FailedPrecondition
 
 V1_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices", "freezer")
 """v1 hierarchies a container joins, where they exist; each one costs a directory and an attach."""
-V1_EVERY_CONTROLLER = (*V1_CONTROLLERS, "cpuset", "blkio", "hugetlb", "net_cls", "net_prio", "perf_event", "rdma")
+V1_ALL_CONTROLLERS = (*V1_CONTROLLERS, "cpuset", "blkio", "hugetlb", "net_cls", "net_prio", "perf_event", "rdma")
 """The controllers that a config.json may configure."""
 V2_CONTROLLERS = ("memory", "cpu", "pids")
 """Memory comes first: a cgroup with processes would accept the other controllers, but then refuse memory."""

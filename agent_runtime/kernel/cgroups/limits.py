@@ -112,7 +112,7 @@ DEVICES_ALLOWED = (
     "c 1:3 rwm", "c 1:5 rwm", "c 1:7 rwm", "c 1:8 rwm", "c 1:9 rwm",  # null zero full random urandom
     "c 5:0 rwm", "c 5:1 rwm", "c 5:2 rwm", "c 136:* rwm",  # tty console ptmx pts
 )  # fmt: skip
-DEVICES_ALLOWED_ONLY = (Setting("devices", "devices.deny", "a"), *v1_allow_devices(DEVICES_ALLOWED))
+DEFAULT_DEVICE_SETTINGS = (Setting("devices", "devices.deny", "a"), *v1_allow_devices(DEVICES_ALLOWED))
 KERNEL_DEFAULTS = frozenset((v1_cpu_period(PERIOD_MICROSECONDS),))
 """Settings that a new cgroup has anyway. Writing them is expensive, as the kernel then visits all cgroups."""
 
@@ -124,7 +124,7 @@ def v1_settings(limits: Limits) -> list[Setting]:
         settings += [v1_memory_limit(limits.memory_bytes), v1_memsw_limit(limits.memory_and_swap)]
     if limits.nano_cpus:
         settings += [v1_cpu_period(PERIOD_MICROSECONDS), v1_cpu_quota(limits.quota_microseconds)]
-    return [*settings, *DEVICES_ALLOWED_ONLY]
+    return [*settings, *DEFAULT_DEVICE_SETTINGS]
 
 
 def v2_settings(limits: Limits) -> list[Setting]:

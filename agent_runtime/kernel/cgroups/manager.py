@@ -23,8 +23,8 @@ from pyswarm.agent_runtime.kernel.cgroups import device_filter
 from pyswarm.agent_runtime.kernel.cgroups.counters import counter
 from pyswarm.agent_runtime.kernel.cgroups.layout import V2_CONTROLLERS, V2_OBSERVED, Layout
 from pyswarm.agent_runtime.kernel.cgroups.limits import (
+    DEFAULT_DEVICE_SETTINGS,
     DEVICES_ALLOWED,
-    DEVICES_ALLOWED_ONLY,
     KERNEL_DEFAULTS,
     Limits,
     Setting,
@@ -76,13 +76,13 @@ class CgroupPaths:
 
 @dataclass(frozen=True)
 class Cgroups:
-    """Manages all containers' cgroups under `parent`, a relative path such as `pyswarm`. `given` is the prefix of
-    `parent` that systemd has delegated; systemd enables the controllers above it (delegation.py).
+    """Manages all containers' cgroups under `parent`, a relative path such as `pyswarm`. `delegated_root` is the prefix
+    of `parent` that systemd has delegated; systemd enables the controllers above it (delegation.py).
     """
 
     layout: Layout
     parent: str
-    given: str = ""
+    delegated_root: str = ""
     paths: CgroupPaths = field(default_factory=CgroupPaths, compare=False)
 
     @property
@@ -140,7 +140,7 @@ class Cgroups:
     def _restrict_devices(self, directory: Path) -> None:
         """Restrict the parent to the default devices. Children inherit the rules, which saves writing them for each."""
         try:
-            for setting in DEVICES_ALLOWED_ONLY:
+            for setting in DEFAULT_DEVICE_SETTINGS:
                 small_files.write_kernel_file(directory / setting.file, setting.value.encode())
         except OSError as error:
             if error.errno != errno.EINVAL:
@@ -166,7 +166,7 @@ class Cgroups:
             return
         available = (root / "cgroup.controllers").read_text().split()
         required += [name for name in V2_OBSERVED if name in available]
-        delegated = self.given if Path(parent).is_relative_to(self.given) else ""
+        delegated = self.delegated_root if Path(parent).is_relative_to(self.delegated_root) else ""
         directory = root / delegated
         for part in (*Path(parent).relative_to(delegated).parts, None):
             control = directory / "cgroup.subtree_control"

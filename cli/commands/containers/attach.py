@@ -74,11 +74,11 @@ def attach(settings: Settings, detach_keys: str, no_stdin: bool, sig_proxy: bool
 
 
 def _attach(settings: Settings, name: str, *, reads_input: bool, keys: DetachKeys, signals: Sequence[int]) -> int:
-    container_id, is_terminal, was_awaited = run(_find_container(settings, name))
+    container_id, is_terminal, was_pending = run(_find_container(settings, name))
     check_attachable(is_terminal=is_terminal, reads_input=reads_input)
     rows, columns = terminal_size() if is_terminal and sys.stdout.isatty() else (0, 0)
     size = pb.TerminalSize(rows=rows, columns=columns)
-    config = pb.AttachConfig(container=container_id, stdin=reads_input, size=size, from_start=was_awaited)
+    config = pb.AttachConfig(container=container_id, stdin=reads_input, size=size, from_start=was_pending)
 
     async def stream() -> int:
         async with connect_containers(settings) as client:
@@ -99,4 +99,4 @@ async def _find_container(settings: Settings, name: str) -> tuple[str, bool, boo
     """Return the container's id, whether it has a TTY, and whether we had to wait for it to start."""
     async with connect_containers(settings) as client:
         container = await find_when_started(settings, client, name)
-        return container.id, await client.has_terminal(container.id), container.was_awaited
+        return container.id, await client.has_terminal(container.id), container.was_pending

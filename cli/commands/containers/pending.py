@@ -31,7 +31,7 @@ POLL_SECONDS = 0.2
 
 class FoundContainer(NamedTuple):
     id: str
-    was_awaited: bool
+    was_pending: bool
     """The container had not started at the time of the lookup."""
 
 
@@ -51,11 +51,11 @@ async def find_when_started(settings: Settings, client: ContainersClient, name: 
     else:
         is_created = ContainerView(container).state == "created"
         if not is_created or container.config.restartable:
-            return FoundContainer(container.id, was_awaited=is_created)
+            return FoundContainer(container.id, was_pending=is_created)
         task_id, tasks = container.id, read_accepted_tasks(settings.paths)
     if task_id in tasks:
         await _wait_until_started(settings, client, tasks[task_id])
-    return FoundContainer(task_id, was_awaited=True)
+    return FoundContainer(task_id, was_pending=True)
 
 
 class AcceptedTask(Struct, frozen=True):

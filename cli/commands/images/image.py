@@ -87,7 +87,7 @@ def list_images(
     name: str,
 ) -> None:
     criteria = parse_filters(filters, ("reference", "dangling") if cluster else image_list.FILTERS)
-    criteria = criteria.adding("reference", name) if name else criteria
+    criteria = criteria.with_value("reference", name) if name else criteria
     if cluster:
         from pyswarm.cli.commands.images.cluster_images import cluster_images
         from pyswarm.cli.view.images.cluster_images import COLUMNS, cluster_image_rows

@@ -44,7 +44,7 @@ async def remove_images(settings: Settings, filters: Filters, *, everything: boo
     async with connect_containers(settings) as containers, connect_runtime(settings) as runtime:
         used_ids, images = await containers.used_images(), await runtime.image_details()
         held_images = read_kept_images(settings.paths.kept_images_file)
-        filters = filters.adding("dangling", "false" if everything else "true")
+        filters = filters.with_value("dangling", "false" if everything else "true")
         for image in select_images(images, filters, used_ids=used_ids, kept=held_images, now=SYSTEM_CLOCK.now()):
             try:
                 # Removing an id with several names needs force. Without force, a container created meanwhile still

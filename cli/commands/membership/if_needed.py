@@ -16,7 +16,7 @@ from pyswarm.proto.errors import FailedPrecondition
 _MISMATCH_REMEDY = 'Pass the values that the node already has, or use "pyswarm leave" and start again.'
 
 
-def is_given(option: str) -> bool:
+def is_option_set(option: str) -> bool:
     """Whether the user passed the option. False if the command has no such option."""
     return click.get_current_context().get_parameter_source(option) not in (None, ParameterSource.DEFAULT)
 
@@ -26,9 +26,11 @@ def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeR
     node = read_node_record(settings.paths.node_file)
     if node is None:
         raise FailedPrecondition("this node has just left its cluster", remedy="Run the command again.")
-    flags = {name: options.get(name) for name in ("advertise_addr", "listen_addr", "data_path_addr") if is_given(name)}
+    flags = {
+        name: options.get(name) for name in ("advertise_addr", "listen_addr", "data_path_addr") if is_option_set(name)
+    }
     check_flags_match({name.replace("_", "-"): (getattr(node, name), value) for name, value in flags.items() if value})
-    if is_given("runtime"):
+    if is_option_set("runtime"):
         _check_runtime_matches(node, options.get("engine_address", ""))
     labels = dict(node.labels)
     check_flags_match(
@@ -40,7 +42,7 @@ def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeR
 def _check_runtime_matches(node: NodeRecord, engine_address: str) -> None:
     actual, requested = ("docker" if address else "native" for address in (node.engine_address, engine_address))
     check_flags_match({"runtime": (actual, requested)})
-    if is_given("docker_socket"):
+    if is_option_set("docker_socket"):
         sockets = node.engine_address.removeprefix("unix://"), engine_address.removeprefix("unix://")
         check_flags_match({"docker-socket": sockets})
 

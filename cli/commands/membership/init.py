@@ -11,7 +11,7 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.membership.if_needed import check_existing_node, check_flags_match, is_given
+from pyswarm.cli.commands.membership.if_needed import check_existing_node, check_flags_match, is_option_set
 from pyswarm.cli.commands.shared import address_options, echo_stderr
 from pyswarm.cli.flags.ca import external_ca_option, new_ca_options
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
@@ -122,7 +122,7 @@ def init(
             )
         # The node keeps its address unless another one is given.
         address = advertise_address(advertise_addr, machine_addresses()) if advertise_addr else ""
-        if is_given("listen_addr"):
+        if is_option_set("listen_addr"):
             _check_same_listen_address(settings, listen_address(listen_addr, machine_addresses()))
         cluster_settings = {
             "autolock": ("autolock", autolock),
@@ -130,8 +130,8 @@ def init(
             "dispatcher_heartbeat": ("heartbeat_period_seconds", dispatcher_heartbeat),
             "task_history_limit": ("task_history_retention_limit", task_history_limit),
         }
-        changes = dict(change for option, change in cluster_settings.items() if is_given(option))
-        new_availability = availability if is_given("availability") else None
+        changes = dict(change for option, change in cluster_settings.items() if is_option_set(option))
+        new_availability = availability if is_option_set("availability") else None
         run(_force_new_cluster(settings, {"advertise_addr": address, **data_path}, changes, new_availability))
         return
     # A node that runs containers may have more addresses than it had at first.

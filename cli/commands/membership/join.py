@@ -11,7 +11,7 @@ from pyswarm.cli.client.join import is_node_already, join_any, require_recent_su
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_given
+from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_option_set
 from pyswarm.cli.commands.shared import address_options, decode_token, echo_stderr, read_bytes
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
@@ -72,7 +72,7 @@ def join(
         raise click.BadParameter("must not be negative", param_hint="--wait")
     if docker_socket is not None and runtime != "docker":
         raise click.UsageError("--docker-socket requires --runtime docker.")
-    if runtime == "docker" and (advertise_addr or data_path_addr or is_given("listen_addr")):
+    if runtime == "docker" and (advertise_addr or data_path_addr or is_option_set("listen_addr")):
         raise click.UsageError(
             "--advertise-addr, --listen-addr and --data-path-addr do not apply to --runtime docker: "
             "other nodes use the address from which this one connects to the managers."

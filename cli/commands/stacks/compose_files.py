@@ -27,7 +27,7 @@ def environment_with(env_files: Sequence[str]) -> Mapping[str, str]:
     Raises InvalidStackFile, OSError.
     """
     values: dict[str, str] = {}
-    for name, text in texts_of(env_files):
+    for name, text in read_named_texts(env_files):
         values |= parse_dot_env(name, text, {**values, **os.environ})
     return {**values, **os.environ}
 
@@ -40,7 +40,9 @@ def parse_texts(
     *,
     has_env_files: bool,
 ) -> StackFile:
-    """Parse what `texts_of` has read, and print its warnings. Raises InvalidStackFile, InvalidArgument, OSError."""
+    """Parse what `read_named_texts` has read, and print its warnings. Raises InvalidStackFile, InvalidArgument,
+    OSError.
+    """
     parsed = parse_stack(
         texts,
         stack=name,
@@ -60,7 +62,7 @@ def relative_reader(files: Sequence[str]) -> Callable[[str], str]:
     return lambda file: read_text(str(directory / Path(file).expanduser()))
 
 
-def texts_of(files: Sequence[str]) -> list[tuple[str, str]]:
+def read_named_texts(files: Sequence[str]) -> list[tuple[str, str]]:
     """Read the files as (name, text). Standard input can be read only once. Raises InvalidStackFile, OSError."""
     return [_read_named_text(file) for file in files]
 

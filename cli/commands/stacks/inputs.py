@@ -12,7 +12,7 @@ import click
 from msgspec import Struct
 
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.commands.stacks.compose_files import environment_with, parse_texts, texts_of
+from pyswarm.cli.commands.stacks.compose_files import environment_with, parse_texts, read_named_texts
 from pyswarm.cli.compose import StackFile, parse_tree
 from pyswarm.cli.compose.document import Node, Scalar, Table
 from pyswarm.cli.compose.loader import parse_documents
@@ -104,7 +104,7 @@ def read_sources(inputs: Inputs) -> Sources:
         if file != "-" and Path(file).is_dir():
             manifests += _read_directory(Path(file), inputs, warnings)
             continue
-        ((name, text),) = texts_of([file])
+        ((name, text),) = read_named_texts([file])
         if documents := _manifests_in(name, text, warnings):
             manifests += documents
         else:
@@ -175,7 +175,7 @@ def _read_directory(directory: Path, inputs: Inputs, warnings: list[str]) -> lis
     paths = list(islice(_files_in(directory, inputs, skipped), FILES_MAX + 1))
     _check_limits(directory, paths)
     for path in paths:
-        ((name, text),) = texts_of([str(path)])
+        ((name, text),) = read_named_texts([str(path)])
         documents = _manifests_in(name, text, warnings)
         manifests += documents
         if not documents and not _is_blank(text):

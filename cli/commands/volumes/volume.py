@@ -157,7 +157,7 @@ def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: boo
 def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
     from pyswarm.common.node.required_volumes import RequiredVolumes
 
-    if not (service := RequiredVolumes(settings.paths).lost_to(name)):
+    if not (service := RequiredVolumes(settings.paths).affected_service(name)):
         return []
     return [
         f"volume {name} had data of service {service}, whose next task will wait for it. `pyswarm why {service}` then "
@@ -187,7 +187,7 @@ def _is_typed_at_a_prompt() -> bool:
 @pass_settings
 def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[str]) -> None:
     criteria = parse_filters(filters, VOLUME_FILTERS)
-    criteria = criteria.adding("all", "true") if with_named else criteria
+    criteria = criteria.with_value("all", "true") if with_named else criteria
     unused = unused_volumes(settings, criteria)
     if not unused:
         hint = "" if criteria.flag("all") else ": named volumes are removed only with -a"

@@ -57,7 +57,7 @@ def container_of(section: Section, resources: Section, context: ContainerContext
         init=section.flag("init"),
         tty=section.flag("tty"),
         open_stdin=section.flag("stdin_open"),
-        oom_score_adj=section.integer("oom_score_adj", least=-1000),
+        oom_score_adj=section.integer("oom_score_adj", minimum=-1000),
         secrets=(
             *secrets_used(section, context.secrets, warnings),
             *secret_variables_of(section, context.secrets, warnings),

@@ -8,7 +8,7 @@ from pyswarm.common.validation.host_settings import parse_host
 from pyswarm.proto.model.spec import Ulimit
 
 
-def one_or_many(service: Section, key: str) -> tuple[str, ...]:
+def string_or_list(service: Section, key: str) -> tuple[str, ...]:
     """Return the string or list of strings under `key`, without those that unset variables left empty."""
     return tuple(filter(None, service.texts(key) if isinstance(service.get(key), Sequence) else (service.text(key),)))
 
@@ -18,7 +18,7 @@ def hosts_of(service: Section) -> tuple[str, ...]:
     node = service.get("extra_hosts")
     if isinstance(node, Table):
         hosts = service.section("extra_hosts")
-        return tuple(f"{name}:{address}" for name in node.entries for address in one_or_many(hosts, name) or ("",))
+        return tuple(f"{name}:{address}" for name in node.entries for address in string_or_list(hosts, name) or ("",))
     return tuple(map(parse_host, service.texts("extra_hosts")))
 
 
@@ -40,10 +40,10 @@ def ulimits_of(service: Section, warnings: Warnings) -> tuple[Ulimit, ...]:
 
 def _ulimit(section: Section, name: str, node: Node, warnings: Warnings) -> Ulimit:
     if isinstance(node, Scalar):
-        value = section.integer(name, least=-1)
+        value = section.integer(name, minimum=-1)
         return Ulimit(name, value, value)
     limit = section.section(name)
     limit.check_keys(ULIMIT, warnings)
     if limit.get("soft") is None or limit.get("hard") is None:
         raise failure(limit.location, f"{limit.path} needs soft and hard", "Set both, or write a single number.")
-    return Ulimit(name, limit.integer("soft", least=-1), limit.integer("hard", least=-1))
+    return Ulimit(name, limit.integer("soft", minimum=-1), limit.integer("hard", minimum=-1))

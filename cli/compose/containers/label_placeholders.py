@@ -25,7 +25,9 @@ _LABEL = re.compile(r'index\s+\.Service\.Labels\s+(?:"([^"\\]*)"|`([^`]*)`)|\.Se
 _LITERAL_VALUE_REMEDY = "Write the value instead of the placeholder."
 
 
-def with_labels_filled_in(task: TaskSpec, labels: Mapping[str, str], service: Section, warnings: Warnings) -> TaskSpec:
+def expand_label_placeholders(
+    task: TaskSpec, labels: Mapping[str, str], service: Section, warnings: Warnings
+) -> TaskSpec:
     """Return `task` with `labels` in each container's environment, hostname and mounts. Raises InvalidStackFile."""
     expander = _LabelExpander({**labels, _IMAGE_LABEL: task.container_spec.image}, service)
     expanded = map_containers(task, expander.container)

@@ -21,7 +21,7 @@ def with_container_limits(limits: Resources, container: Section, limits_path: st
             raise failure(container.table.keys[key], message, "Remove one of the two.")
         return value or other
 
-    pids = container.integer("pids_limit", least=_UNLIMITED)
+    pids = container.integer("pids_limit", minimum=_UNLIMITED)
     memory_bytes = merge("mem_limit", container.size("mem_limit"), limits.memory_bytes)
     return replace(
         limits,

@@ -7,11 +7,11 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from pyswarm.cli.compose.containers.host_settings import one_or_many
+from pyswarm.cli.compose.containers.host_settings import string_or_list
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import BIND, MOUNT, TASK_VOLUME, TMPFS, VOLUME_OPTIONS
-from pyswarm.cli.compose.merge import latest
+from pyswarm.cli.compose.merge import drop_replaced
 from pyswarm.cli.compose.reader import Section, did_you_mean
 from pyswarm.cli.compose.secrets_configs import mode_of
 from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, DeclaredVolume, Volumes
@@ -58,9 +58,9 @@ def mounts_of(service: Section, sources: MountSources, warnings: Warnings) -> tu
     entries = [(node, _mount(service, node, sources, warnings)) for node in service.items("volumes")]
     if (tmpfs := service.get("tmpfs")) is not None:
         entries += [
-            (tmpfs, _tmpfs(tmpfs.location, service.name("tmpfs"), text)) for text in one_or_many(service, "tmpfs")
+            (tmpfs, _tmpfs(tmpfs.location, service.name("tmpfs"), text)) for text in string_or_list(service, "tmpfs")
         ]
-    mounts = latest(entries, lambda mount: mount.target)
+    mounts = drop_replaced(entries, lambda mount: mount.target)
     # An exact repetition is harmless. Two different mounts at one target are left for validation to refuse.
     first_index = {mount.target: index for index, mount in reversed(list(enumerate(mounts)))}
     return tuple(

@@ -18,8 +18,8 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.device_text import merged_limits, parse_count, parse_devices
 from pyswarm.common.specs.gpu_reservations import task_problems
-from pyswarm.common.specs.privileges import with_records
-from pyswarm.common.specs.security_options import name_and_value, names_a_file, parse_security_options
+from pyswarm.common.specs.privileges import with_confinement_and_tuning
+from pyswarm.common.specs.security_options import is_profile_path, name_and_value, parse_security_options
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
 from pyswarm.proto.errors import InvalidArgument, SwarmError
@@ -66,7 +66,7 @@ def with_privileges(
     )
     tuning = _tuning(service, requested.tuning or Tuning(), warnings)
     container = replace(container, domainname=requested.domainname, new_privileges=requested.new_privileges)
-    return with_records(container, confinement, tuning)
+    return with_confinement_and_tuning(container, confinement, tuning)
 
 
 def _reason(error: SwarmError | OSError, service: Section, key: str) -> str:
@@ -120,7 +120,7 @@ def _with_option(service: Section, node: Node, read_text: ReadText, container: C
     options = parse_security_options([text])
     if options.labels:
         raise InvalidArgument(f"{text}: SELinux labels are not supported", remedy="Remove it.")
-    if options.seccomp and names_a_file(options.seccomp):
+    if options.seccomp and is_profile_path(options.seccomp):
         options = replace(options, seccomp=read_text(options.seccomp).strip() or "{}")
     allowed = container.new_privileges if options.new_privileges is None else options.new_privileges
     return replace(
@@ -166,7 +166,7 @@ def _tuning(service: Section, tuning: Tuning, warnings: Warnings) -> Tuning:
             entry.check_keys(BLKIO_RATE, warnings)
             rate = entry.size("rate") if key.endswith("bps") else entry.integer("rate")
             limits.append(replace(DeviceLimits(entry.text("path")), **{member: rate}))
-    swappiness = service.integer("mem_swappiness", -1, least=-1)
+    swappiness = service.integer("mem_swappiness", -1, minimum=-1)
     return replace(
         tuning,
         cpu_shares=service.integer("cpu_shares"),
@@ -186,7 +186,7 @@ def _tuning(service: Section, tuning: Tuning, warnings: Warnings) -> Tuning:
 def _microseconds(service: Section, key: str) -> int:
     """Return a duration in microseconds, which is also the unit of a bare number."""
     has_unit = service.text(key).strip()[-1:].isalpha()
-    return round(service.duration(key) * 1e6) if has_unit else service.integer(key, least=-1)
+    return round(service.duration(key) * 1e6) if has_unit else service.integer(key, minimum=-1)
 
 
 def _entries(section: Section, key: str) -> Iterator[Section]:

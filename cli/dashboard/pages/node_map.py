@@ -59,7 +59,7 @@ def _cards(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
     query = _tasks_query(view, request)
     result = view.result(query) if query else None
     page = result.value if result else None
-    chips = _chips_by_node(view, page) if page and page.total <= len(page.listed.tasks) else None
+    chips = _chips_by_node(view, page) if page and page.total <= len(page.task_list.tasks) else None
     history = view.result(_history_query(view)).value
     cpu_series = {}
     if history:
@@ -90,7 +90,7 @@ def _chips_by_node(view: ClusterView, page: TaskPage) -> Mapping[str, list[h.Nod
     # By age, so that a service keeps its colour when others are added.
     by_age = sorted(view.services.values(), key=lambda row: row.service.created_at)
     colours = {row.service.id: index % _SERVICE_COLOURS for index, row in enumerate(by_age)}
-    task_list = page.listed
+    task_list = page.task_list
     tasks = [(task, status_in(view, page, task)) for task in task_list.tasks]
     chips: dict[str, list[h.Node]] = {}
     for task, status in sorted(tasks, key=lambda pair: not pair[1].is_problem):

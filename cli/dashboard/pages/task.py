@@ -52,7 +52,7 @@ def content(view: ClusterView, request: Request) -> Content:
         explanation = f"There is no task {request.name}. Only the last few tasks of each replica are kept."
         return ui.not_found("Task not found", explanation)
     task, page = task_and_page
-    task_list = page.listed
+    task_list = page.task_list
     name, tab = display_name(task, task_list), ui.current_tab(request, _TABS)
     status, output = status_in(view, page, task), check_output(task)
     if output:
@@ -86,7 +86,7 @@ def _usage_query(task_id: str) -> UsageQuery:
 
 def _find(view: ClusterView, request: Request) -> tuple[Task, TaskPage] | None:
     page = view.result(_slot_query(request)).value
-    return next(((task, page) for task in page.listed.tasks if task.id == request.name), None) if page else None
+    return next(((task, page) for task in page.task_list.tasks if task.id == request.name), None) if page else None
 
 
 def _shell(view: ClusterView, task: Task) -> h.Node:

@@ -42,7 +42,7 @@ def needs(view: ClusterView, query: TasksQuery) -> list[Query[Any]]:
 
 def statuses(view: ClusterView, query: TasksQuery) -> list[Status]:
     page = view.result(query).value
-    return [status_in(view, page, task) for task in page.listed.tasks] if page else []
+    return [status_in(view, page, task) for task in page.task_list.tasks] if page else []
 
 
 def status_in(view: ClusterView, page: TaskPage, task: Task) -> Status:
@@ -54,7 +54,7 @@ def task_list(view: ClusterView, request: Request, query: TasksQuery) -> h.Node:
     usage = latest(view.result(_usage_query(query)))
 
     def render(page: TaskPage) -> h.Node:
-        if page.listed.tasks:
+        if page.task_list.tasks:
             return [task_table(view, page, usage), ui.pager(request, page.total)]
         if page.total:
             first_page = h.a(href=replace(request, page_number=1).url)["Go to the first page"]
@@ -67,7 +67,7 @@ def task_list(view: ClusterView, request: Request, query: TasksQuery) -> h.Node:
 
 
 def task_table(view: ClusterView, page: TaskPage, usage: Usage) -> h.Node:
-    return ui.table(_COLUMNS, [_row(view, task, page, usage) for task in page.listed.tasks])
+    return ui.table(_COLUMNS, [_row(view, task, page, usage) for task in page.task_list.tasks])
 
 
 def display_name(task: Task, tasks: TaskList) -> str:
@@ -91,7 +91,7 @@ def _usage_query(query: TasksQuery) -> UsageQuery:
 
 
 def _row(view: ClusterView, task: Task, page: TaskPage, usage: Usage) -> h.Node:
-    status, tasks = status_in(view, page, task), page.listed
+    status, tasks = status_in(view, page, task), page.task_list
     keys = [ui.shortcut("l", task_url(task.id)), ui.shortcut("w", task_url(task.id, "why"))]
     # The terminal page reports any other refusal; checking here would need a query for each service.
     if task.state is TaskState.RUNNING and not write_refusal(view.viewer):

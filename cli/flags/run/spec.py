@@ -15,7 +15,7 @@ from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.docker_api.mount_options import refuse_cluster_mounts
 from pyswarm.common.specs.device_text import parse_devices, parse_gpus
-from pyswarm.common.specs.security_options import name_and_value, names_a_file
+from pyswarm.common.specs.security_options import is_profile_path, name_and_value
 from pyswarm.common.validation.host_settings import parse_ulimit
 from pyswarm.common.values.units import parse_bytes, whole_number
 from pyswarm.proto.errors import InvalidArgument
@@ -127,7 +127,7 @@ def _restart(flags: Flags) -> Json:
     if flags["restart"] is None:
         return {}
     name, colon, retries = flags["restart"].partition(":")
-    count = whole_number(retries, most=_NUMBER_MAX) if colon else 0
+    count = whole_number(retries, maximum=_NUMBER_MAX) if colon else 0
     if count is None:
         raise InvalidArgument(f'invalid restart policy "{flags["restart"]}"', remedy="Use on-failure:TIMES.")
     return {"RestartPolicy": {"Name": name, "MaximumRetryCount": count}}
@@ -166,7 +166,7 @@ def _disks(flags: Flags) -> Json:
 
 def _device_limit(flag: str, text: str, field: str) -> Json:
     path, _, amount = text.rpartition(":")
-    number = parse_bytes(amount) if path and flag.endswith("bps") else whole_number(amount, most=_NUMBER_MAX)
+    number = parse_bytes(amount) if path and flag.endswith("bps") else whole_number(amount, maximum=_NUMBER_MAX)
     if number is None or not path.startswith("/dev/"):
         raise InvalidArgument(f'invalid --{flag.replace("_", "-")} "{text}"', remedy="Use /dev/DEVICE:NUMBER.")
     return {"Path": path, field: number}
@@ -182,5 +182,5 @@ def _confinement(flags: Flags, caller: Caller) -> Json:
 
 def _with_profile(option: str, caller: Caller) -> str:
     name, value = name_and_value(option)
-    is_file = name == "seccomp" and value != "builtin" and names_a_file(value)
+    is_file = name == "seccomp" and value != "builtin" and is_profile_path(value)
     return f"seccomp={caller.text_of(value)}" if is_file else option

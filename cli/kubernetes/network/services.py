@@ -243,17 +243,17 @@ def _port(port: Reader, selected: tuple[str, ...], pods: Mapping[str, Pod]) -> S
         port.error("protocol", "SCTP is not supported", "Use TCP or UDP.")
     protocol = port.choice("protocol", ("TCP", "UDP", "SCTP"), "TCP").lower()
     port.require("port")
-    number = port.integer("port", least=1, most=PORT_MAX)
-    port.integer_or_text("targetPort", most=PORT_MAX)  # checked even if nothing is selected
+    number = port.integer("port", minimum=1, maximum=PORT_MAX)
+    port.integer_or_text("targetPort", maximum=PORT_MAX)  # checked even if nothing is selected
     targets = {key: target for key in selected if (target := _target(port, pods[key])) is not None}
     if len(targets) < len(selected):
         port.warn("targetPort", "names no port of a selected pod, so the port is not forwarded to that pod")
-    return ServicePort(port.text("name"), protocol, number, port.integer("nodePort", most=PORT_MAX), targets, port)
+    return ServicePort(port.text("name"), protocol, number, port.integer("nodePort", maximum=PORT_MAX), targets, port)
 
 
 def _target(port: Reader, pod: Pod) -> int | None:
     """Return the pod's port that a ServicePort leads to, or None if the pod has none of that name."""
-    target = port.integer_or_text("targetPort", most=PORT_MAX) or port.integer("port", least=1, most=PORT_MAX)
+    target = port.integer_or_text("targetPort", maximum=PORT_MAX) or port.integer("port", minimum=1, maximum=PORT_MAX)
     if isinstance(target, int):
         return target
     protocol = port.text("protocol", "TCP").lower()

@@ -59,8 +59,8 @@ def container_ports(container: Reader, *, host_network: bool) -> tuple[Container
         if protocol == "SCTP":
             port.error("protocol", "SCTP is not supported", "Use TCP or UDP, or remove the port.")
         elif port.require("containerPort"):
-            number = port.integer("containerPort", least=1, most=PORT_MAX)
-            host_port = port.integer("hostPort", most=PORT_MAX)
+            number = port.integer("containerPort", minimum=1, maximum=PORT_MAX)
+            host_port = port.integer("hostPort", maximum=PORT_MAX)
             if host_network and host_port not in (0, number):
                 port.error("hostPort", "must equal containerPort with hostNetwork", "Remove hostPort.")
             ports.append(

@@ -169,7 +169,7 @@ def _action(kind: str, action: Reader, scope: ProbeScope) -> dict[str, Value]:
 
 
 def _port(action: Reader, scope: ProbeScope) -> int:
-    port = action.integer_or_text("port", least=1, most=PORT_MAX) if action.require("port") else None
+    port = action.integer_or_text("port", minimum=1, maximum=PORT_MAX) if action.require("port") else None
     if not isinstance(port, str):
         return port or 0
     by_name = {item.name: item.port for item in reversed(scope.ports) if item.name}

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from pyswarm.cli.compose.document import Table
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.kinds import METADATA, OBJECT
-from pyswarm.cli.kubernetes.names import fitted, hashed
+from pyswarm.cli.kubernetes.names import truncate_if_needed, with_hash_suffix
 from pyswarm.cli.kubernetes.nodes import Value, table
 from pyswarm.cli.kubernetes.objects import Manifest, Manifests
 from pyswarm.cli.kubernetes.pod_interface import STORAGE_PLUGINS, ClaimedVolume
@@ -105,7 +105,7 @@ class Claims:
             if not _is_cluster_claim(replica.template):
                 self._local_users[name].setdefault(service, reference)
             return self._provisioned(
-                f"{fitted(replica.prefix, _KEY_CHARACTERS_MAX)}-{replica.ordinal}", replica.template
+                f"{truncate_if_needed(replica.prefix, _KEY_CHARACTERS_MAX)}-{replica.ordinal}", replica.template
             )
         claim = self._manifests.required("PersistentVolumeClaim", reference, field)
         if claim is None:
@@ -114,14 +114,14 @@ class Claims:
         if volume is None:
             if not _is_cluster_claim(claim.root):
                 self._local_users[claim.name].setdefault(service, reference)
-            return self._provisioned(fitted(claim.name, _KEY_CHARACTERS_MAX), claim.root)
+            return self._provisioned(truncate_if_needed(claim.name, _KEY_CHARACTERS_MAX), claim.root)
         self._mounted.add(volume.name)
         spec = volume.root.child("spec", VOLUME_SPEC)
         node_selector = spec.child("nodeAffinity", NODE_AFFINITY).child("required")
         return replace(self._persistent(spec), node_selector=node_selector or None)
 
     def template(self, workload: Workload, name: str, template: Reader) -> ClaimedVolume:
-        prefix = fitted(f"{name}-{workload.manifest.name}", _KEY_CHARACTERS_MAX)
+        prefix = truncate_if_needed(f"{name}-{workload.manifest.name}", _KEY_CHARACTERS_MAX)
         return self._provisioned(f"{prefix}-{ORDINAL}", template)
 
     def nfs(self, source: Reader, mount_options: tuple[str, ...] = ()) -> ClaimedVolume:
@@ -129,7 +129,7 @@ class Claims:
         server, path = source.required_text("server"), source.required_text("path")
         options = {"type": "nfs", "device": f":{path}", "o": ",".join((f"addr={server}", *mount_options))}
         # A node never changes the options of an existing volume, so different options need a different name.
-        key = hashed(f"nfs-{server}", 48, identity=f"{options['device']} {options['o']}")
+        key = with_hash_suffix(f"nfs-{server}", 48, identity=f"{options['device']} {options['o']}")
         self._volumes[key] = table({"driver_opts": options}, source.location)
         return ClaimedVolume("volume", key, read_only=source.flag("readOnly"))
 

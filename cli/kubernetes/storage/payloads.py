@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from pyswarm.cli.compose.document import FilePosition, Scalar, Table
-from pyswarm.cli.kubernetes.names import hashed
+from pyswarm.cli.kubernetes.names import with_hash_suffix
 from pyswarm.cli.kubernetes.nodes import Value, table
 from pyswarm.cli.kubernetes.objects import Manifest, Manifests
 from pyswarm.cli.kubernetes.pod_interface import KeyValues, Payload
@@ -105,7 +105,7 @@ class Payloads:
         looks_like_version = name.rpartition(".")[2].isdigit()
         if is_unique and len(name) <= self._length_max and _USABLE_NAME.fullmatch(name) and not looks_like_version:
             return name
-        return hashed(name, self._length_max, identity=identity)
+        return with_hash_suffix(name, self._length_max, identity=identity)
 
 
 class _KeyValueObject:

@@ -103,7 +103,7 @@ def read_autoscalers(manifests: Manifests, workloads: Mapping[str, Workload]) ->
         if not minimum:
             spec.warn("minReplicas", "is raised to 1: a service without tasks has no usage to scale by")
         minimum = max(minimum, 1)
-        maximum = spec.integer("maxReplicas", minimum, least=minimum) if spec.require("maxReplicas") else minimum
+        maximum = spec.integer("maxReplicas", minimum, minimum=minimum) if spec.require("maxReplicas") else minimum
         if workload is None:
             manifest.root.warn("", "is ignored: its target is not a replicated workload in the input")
         elif workload.service in autoscalers:
@@ -120,7 +120,7 @@ def autoscale_keys(autoscaler: Autoscaler, resources: Table) -> Table | None:
     """Return `deploy.autoscale` for a service with these `deploy.resources`; None if no metric is usable."""
     spec = autoscaler.spec
     scale_down = spec.child("behavior", BEHAVIOR).child("scaleDown", SCALING_RULES)
-    window = scale_down.optional_integer("stabilizationWindowSeconds", most=3600)
+    window = scale_down.optional_integer("stabilizationWindowSeconds", maximum=3600)
     targets: dict[str, Value] = {}
     for target in _targets(spec):
         if target.resource in targets:
@@ -137,7 +137,7 @@ def autoscale_keys(autoscaler: Autoscaler, resources: Table) -> Table | None:
 def _targets(spec: Reader) -> Iterator[_Target]:
     metrics = spec.children("metrics", METRIC)
     if not metrics:
-        percent = spec.integer("targetCPUUtilizationPercentage", _DEFAULT_CPU_PERCENT, least=1, most=_PERCENT_MAX)
+        percent = spec.integer("targetCPUUtilizationPercentage", _DEFAULT_CPU_PERCENT, minimum=1, maximum=_PERCENT_MAX)
         yield _Target(spec, "cpu", percent)
     for metric in metrics:
         source = metric.child("containerResource" if metric.has("containerResource") else "resource", RESOURCE_METRIC)
@@ -152,7 +152,7 @@ def _targets(spec: Reader) -> Iterator[_Target]:
             if target
             else (source, "targetAverageUtilization", "targetAverageValue")
         )
-        percentage = parent.optional_integer(percent_key, least=1, most=_PERCENT_MAX)
+        percentage = parent.optional_integer(percent_key, minimum=1, maximum=_PERCENT_MAX)
         if parent.has(amount_key) or parent.require(percent_key):
             yield _Target(source, source.text("name"), percentage, parent.quantity(amount_key))
 

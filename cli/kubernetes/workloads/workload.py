@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from pyswarm.cli.kubernetes.kinds import METADATA, WORKLOAD_KINDS
-from pyswarm.cli.kubernetes.names import fitted, hashed
+from pyswarm.cli.kubernetes.names import truncate_if_needed, with_hash_suffix
 from pyswarm.cli.kubernetes.objects import Manifest, Manifests
 from pyswarm.cli.kubernetes.reader import Reader
 from pyswarm.cli.kubernetes.selectors import equality_selector, label_selector, matches
@@ -116,9 +116,9 @@ def _keys(workload: Workload, manifests: Manifests, stack: str) -> Iterator[str]
     plain = name.replace(".", "_")
     if len(name) <= length_max:
         yield from [plain] if plain != name else []
-        yield fitted(f"{plain}_{workload.kind.lower()}", length_max, identity=subject)
-    yield hashed(name, length_max, identity=subject)
-    yield hashed(name, length_max, identity=str(workload.manifest.root.location))
+        yield truncate_if_needed(f"{plain}_{workload.kind.lower()}", length_max, identity=subject)
+    yield with_hash_suffix(name, length_max, identity=subject)
+    yield with_hash_suffix(name, length_max, identity=str(workload.manifest.root.location))
 
 
 def _workload(manifest: Manifest) -> Workload | None:

@@ -56,12 +56,12 @@ def task_matches(
     revision: Revision | None,
     filters: Filters,
     *,
-    is_alike: bool,
+    has_equivalent_spec: bool,
     node: Node | None = None,
 ) -> bool:
     """Apply the filters except for service and node, which the managers apply.
 
-    `is_alike` is true if the task has an older spec version that is equivalent to the current one.
+    `has_equivalent_spec` is true if the task has an older spec version that is equivalent to the current one.
     """
     name = service.spec.name if service is not None else revision.service_name if revision is not None else ""
     is_current = service is not None and task.spec_version == service.spec_version
@@ -76,7 +76,7 @@ def task_matches(
         )
         and filters.exact("runtime", "container")
         and filters.labels(service.spec.labels if service is not None else {})
-        and ("_up-to-date" not in filters or is_current or is_alike)
+        and ("_up-to-date" not in filters or is_current or has_equivalent_spec)
     )
 
 

@@ -29,7 +29,7 @@ Version = tuple[int, int]
 RUNTIMES: Final = ("runc", "io.containerd.runc.v2", "pyswarm")
 """Names that all select pyswarm's only runtime."""
 DEFAULT_GRACE_SECONDS: Final = 10
-ATTACHED: Final = ("AttachStdin", "AttachStdout", "AttachStderr")
+ATTACH_FIELDS: Final = ("AttachStdin", "AttachStdout", "AttachStderr")
 """These only record which streams the client attaches to at start; the node ignores them."""
 _REFUSED: Final = {
     "StorageOpt": ("--storage-opt is not supported", "Limit what it writes with --tmpfs or a volume."),
@@ -52,7 +52,7 @@ def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tu
         raise InvalidArgument(message, remedy="Set the Image field.")
     host = body.inner("HostConfig")
     _refuse_unsupported(host)
-    for member in ATTACHED:
+    for member in ATTACH_FIELDS:
         body.flag(member)
     body.flag("ArgsEscaped")  # validated only: it applies to Windows, and inspect echoes it
     body.texts("OnBuild")  # validated only: a later `commit` reads it

@@ -137,7 +137,7 @@ def _container_ports(key: str) -> tuple[range, str]:
 
 def _range(text: str) -> range:
     low, dash, high = text.partition("-")
-    first, last = (whole_number(bound, most=_PORT_MAX) for bound in (low, high if dash else low))
+    first, last = (whole_number(bound, maximum=_PORT_MAX) for bound in (low, high if dash else low))
     if first is None or last is None or last < first:
         raise InvalidArgument(
             f'invalid port specification: "{text}"', remedy="Write a port up to 65535, or FIRST-LAST."

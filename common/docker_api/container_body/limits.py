@@ -17,7 +17,7 @@ RATES: Final = {
     "BlkioDeviceReadIOps": "reads",
     "BlkioDeviceWriteIOps": "writes",
 }
-TUNED: Final = {
+TUNING_FIELDS: Final = {
     "CpuShares": "cpu_shares",
     "CpuQuota": "cpu_quota_us",
     "CpuPeriod": "cpu_period_us",
@@ -111,7 +111,7 @@ def tuning_of(host: JsonObject) -> Tuning:
         device_limits=merged_limits([*weights, *rates]),
         cgroup_parent=host.text("CgroupParent"),
     )
-    return replace(tuning, **{field: host.integer(member) for member, field in TUNED.items()})
+    return replace(tuning, **{field: host.integer(member) for member, field in TUNING_FIELDS.items()})
 
 
 def limit_warnings(host: JsonObject, version: tuple[int, int]) -> list[str]:

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 import aiohttp
 import msgspec
 
-from pyswarm.common.aws_signing import signed
+from pyswarm.common.aws_signing import sign_request
 from pyswarm.common.clock import Clock
 from pyswarm.deploy.aws.node.metadata import Metadata
 from pyswarm.proto.errors import PermissionDenied, SwarmError, Unavailable
@@ -85,7 +85,9 @@ class Calls:
 
     async def _post(self, service: str, action: str, headers: Mapping[str, str], body: bytes) -> AwsResponse:
         url, role = endpoint_of(service, self.region, self.environment), await self.metadata.credentials()
-        headers = signed(url, headers, body, by=role, region=self.region, service=service, now=self.clock.now())
+        headers = sign_request(
+            url, headers, body, credentials=role, region=self.region, service=service, now=self.clock.now()
+        )
         try:
             async with self.session.post(
                 url, data=body, headers=headers, timeout=_TIMEOUT, allow_redirects=False

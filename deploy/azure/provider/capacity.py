@@ -10,7 +10,7 @@ from typing import Any
 
 from pyswarm.deploy.azure.images import IMAGES, distribution_of
 from pyswarm.deploy.azure.provider.config import AzureConfig
-from pyswarm.deploy.azure.provider.errors import MORE_QUOTA, at
+from pyswarm.deploy.azure.provider.errors import QUOTA_REMEDY, at
 from pyswarm.deploy.machines.interface import DeployError, Role
 from pyswarm.deploy.machines.package_requirements import Requirements, check_distribution
 
@@ -133,4 +133,4 @@ def check_quota(usages: Sequence[Any], needed: Mapping[str, int], *, region: str
         and (used := int(usage["currentValue"])) + needed[key] > (limit := int(usage["limit"]))
     ]
     if shortages:
-        raise DeployError(f"the quota in {region} is too small: {'; '.join(shortages)}", remedy=MORE_QUOTA)
+        raise DeployError(f"the quota in {region} is too small: {'; '.join(shortages)}", remedy=QUOTA_REMEDY)

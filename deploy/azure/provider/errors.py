@@ -10,9 +10,11 @@ from typing import Any
 
 from pyswarm.deploy.machines.interface import DeployError
 
-LOG_IN = "Run `az login`, or set AZURE_TENANT_ID, AZURE_CLIENT_ID and AZURE_CLIENT_SECRET for a service principal."
+LOGIN_REMEDY = (
+    "Run `az login`, or set AZURE_TENANT_ID, AZURE_CLIENT_ID and AZURE_CLIENT_SECRET for a service principal."
+)
 RETRY_REMEDY = "Run the same command again: it resumes."
-MORE_QUOTA = "Request an increase under Quotas in the Azure portal, or use fewer machines or another size."
+QUOTA_REMEDY = "Request an increase under Quotas in the Azure portal, or use fewer machines or another size."
 
 _PERMISSIONS_REMEDY = (
     "The login needs the role Owner on the subscription, or Contributor with Role Based Access Control Administrator. "
@@ -27,16 +29,16 @@ _LOGS_REMEDY = "`pyswarm deploy logs` shows the machine's log. Run the same comm
 _REMEDIES = (
     ("RequestDisallowedByPolicy", "A policy forbids it. Ask the subscription's owner for an exemption."),
     ("RequestDisallowedByAzure", "The subscription may not use this region. Choose another --region."),
-    ("InvalidAuthenticationToken", f"{LOG_IN} Select the subscription's tenant with `az login --tenant`."),
-    ("ExpiredAuthenticationToken", LOG_IN),
+    ("InvalidAuthenticationToken", f"{LOGIN_REMEDY} Select the subscription's tenant with `az login --tenant`."),
+    ("ExpiredAuthenticationToken", LOGIN_REMEDY),
     ("SubscriptionNotFound", "`az account list --output table` shows the subscriptions of your login."),
     ("VMExtension", _LOGS_REMEDY),
     ("OSProvisioning", _LOGS_REMEDY),
     ("AuthorizationFailed", _PERMISSIONS_REMEDY),
     ("Authorization failed", _PERMISSIONS_REMEDY),
     ("AuthorizationPermissionMismatch", _PERMISSIONS_REMEDY),
-    ("quota", MORE_QUOTA),
-    ("CountLimitReached", MORE_QUOTA),
+    ("quota", QUOTA_REMEDY),
+    ("CountLimitReached", QUOTA_REMEDY),
     ("SkuNotAvailable", _SIZE_REMEDY),
     ("ZonalAllocation", _ZONE_REMEDY),
     ("AllocationFailed", _SIZE_REMEDY),

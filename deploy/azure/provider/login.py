@@ -6,7 +6,7 @@ from azure.core.credentials import AccessToken
 from azure.core.exceptions import AzureError
 from azure.identity import AzureCliCredential, ChainedTokenCredential, EnvironmentCredential
 
-from pyswarm.deploy.azure.provider.errors import LOG_IN
+from pyswarm.deploy.azure.provider.errors import LOGIN_REMEDY
 from pyswarm.deploy.machines.interface import DeployError
 
 
@@ -23,5 +23,5 @@ class Login:
                 self._tokens[audience] = self._credential.get_token(f"{audience}/.default")
             except AzureError as error:
                 reasons = [line.strip() for line in str(error).splitlines() if line.startswith("\t")]
-                raise DeployError("\n  ".join(["no credentials for Azure:", *reasons]), remedy=LOG_IN) from error
+                raise DeployError("\n  ".join(["no credentials for Azure:", *reasons]), remedy=LOGIN_REMEDY) from error
         return self._tokens[audience].token

@@ -8,13 +8,13 @@ from urllib.parse import quote
 from pyswarm.deploy.azure.provider.config import MANAGER_SYSTEM_GIB, AzureConfig
 from pyswarm.deploy.azure.provider.errors import at
 from pyswarm.deploy.azure.provider.rest import RestClient
-from pyswarm.deploy.machines.interface import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
+from pyswarm.deploy.machines.interface import HOURS_PER_MONTH, DeployError, DesiredCluster, Price, PriceItem
 
 _DISKS = ((32, "P4"), (64, "P6"), (128, "P10"), (256, "P15"), (512, "P20"), (1024, "P30"), (2048, "P40"))
 """A disk is billed as the smallest of these tiers that it fits in."""
 
 _INCLUDED_RULES = 5
-_HOURS = {"1 Hour": 1, "1/Hour": 1, "1/Month": HOURS_A_MONTH}
+_HOURS = {"1 Hour": 1, "1/Hour": 1, "1/Month": HOURS_PER_MONTH}
 _EXCLUSIONS = "Traffic, taxes, discounts and the few requests to key vaults and blobs are left out."
 
 

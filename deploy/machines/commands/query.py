@@ -118,7 +118,7 @@ def cost(name: str | None, managers: int | None, workers: int | None, format_: s
         click.echo(price_text(price))
         return
     for item in price.items:
-        click.echo(json.dumps({"What": item.what, "Count": item.count, "DollarsAnHourEach": item.dollars_an_hour}))
+        click.echo(json.dumps({"What": item.what, "Count": item.count, "DollarsAnHourEach": item.dollars_per_hour}))
 
 
 @click.command(

@@ -64,7 +64,7 @@ def _demote(deployment: Deployment, cluster: Cluster, machine: Machine, node: No
             return {"the managers": "they have no quorum"}
         if keeps_quorum_without(raft, node.id):
             return {}
-        return dict.fromkeys(missing_managers(raft, but=node.id), f"it is needed for quorum without {machine.id}")
+        return dict.fromkeys(missing_managers(raft, excluding=node.id), f"it is needed for quorum without {machine.id}")
 
     def pending_demotion() -> Pending:
         cluster_state = cluster.state(excluding=[machine.id])

@@ -75,9 +75,11 @@ def in_upgrade_order(members: Sequence[Member]) -> list[Member]:
     return sorted(members, key=lambda member: (not is_manager(member), member.is_ready, _is_leader(member)))
 
 
-def missing_managers(raft: Mapping[str, Any], *, but: str = "") -> list[str]:
-    """Return the managers in `raft status` that are not up-to-date voters, ignoring the node `but`."""
-    return [m["Hostname"] or m["NodeID"] for m in raft["Members"] if m["NodeID"] != but and not _is_current_voter(m)]
+def missing_managers(raft: Mapping[str, Any], *, excluding: str = "") -> list[str]:
+    """Return the managers in `raft status` that are not up-to-date voters, ignoring the node `excluding`."""
+    return [
+        m["Hostname"] or m["NodeID"] for m in raft["Members"] if m["NodeID"] != excluding and not _is_current_voter(m)
+    ]
 
 
 def is_voting(raft: Mapping[str, Any], node_id: str) -> bool:
@@ -91,4 +93,4 @@ def _is_current_voter(manager: Mapping[str, Any]) -> bool:
 def keeps_quorum_without(raft: Mapping[str, Any], node_id: str) -> bool:
     """Return whether the remaining managers have a majority among themselves once this one is removed."""
     others = len([member for member in raft["Members"] if member["NodeID"] != node_id])
-    return 2 * (others - len(missing_managers(raft, but=node_id))) > others
+    return 2 * (others - len(missing_managers(raft, excluding=node_id))) > others

@@ -124,7 +124,7 @@ def _wait_until_safe_to_restart(deployment: Deployment, cluster: Cluster, member
         raft = None if cluster_state.query_error else cluster.raft(cluster.manager)
         if raft is None:
             return {"the managers": cluster_state.query_error or "they have no quorum"}
-        missing = missing_managers(raft, but=member.node.id if member.node else "")
+        missing = missing_managers(raft, excluding=member.node.id if member.node else "")
         return dict.fromkeys(missing, f"it must be reachable before {member.machine.id} is restarted")
 
     wait_until(deployment, get_pending)

@@ -49,7 +49,7 @@ async def of_task(request: Request) -> Response:
 def _response(request: Request, source: _Source) -> Response:
     if not (request.flag("stdout") or request.flag("stderr")):
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
-    tail = whole_number(request.text("tail"), most=2**62)
+    tail = whole_number(request.text("tail"), maximum=2**62)
     options = LogOptions(
         follow=request.flag("follow"),
         tail=-1 if tail is None else tail,

@@ -60,7 +60,7 @@ async def services(request: Request) -> Response:
     filters = request.filters(*SERVICE_FILTERS)
     check_filter_values(filters)
     listing = await list_services(request.node, stack=stack_in(filters))
-    networks, with_status, is_whole = _networks(listing), request.flag("status"), has_full_view(request.node)
+    networks, with_status, has_all_fields = _networks(listing), request.flag("status"), has_full_view(request.node)
     results = []
     for message, status in zip(listing.services, listing.statuses, strict=True):
         if service_matches(service := from_message(message, Service), filters):
@@ -69,7 +69,7 @@ async def services(request: Request) -> Response:
                 "DesiredTasks": status.desired,
                 "CompletedTasks": status.completed,
             }
-            result = service_response(service, networks, replicas=status.desired, is_whole=is_whole)
+            result = service_response(service, networks, replicas=status.desired, has_all_fields=has_all_fields)
             results.append(result | ({"ServiceStatus": counts} if with_status else {}))
     return json_response(results)
 
@@ -78,10 +78,12 @@ async def services(request: Request) -> Response:
 async def inspect(request: Request) -> Response:
     listing = await list_services(request.node, request.name)
     service = from_message(listing.services[0], Service)
-    defaults, is_whole = request.flag("insertDefaults"), has_full_view(request.node)
+    defaults, has_all_fields = request.flag("insertDefaults"), has_full_view(request.node)
     replicas = listing.statuses[0].desired
     return json_response(
-        service_response(service, _networks(listing), replicas=replicas, insert_defaults=defaults, is_whole=is_whole)
+        service_response(
+            service, _networks(listing), replicas=replicas, insert_defaults=defaults, has_all_fields=has_all_fields
+        )
     )
 
 

@@ -59,7 +59,9 @@ async def _chunks(
             responses.of(task)
             for task in batch
             if (not node_ids or task.node_id in node_ids)
-            and task_matches(task, *responses.origin_of(task), filters, is_alike=task.revision_id in equivalent)
+            and task_matches(
+                task, *responses.origin_of(task), filters, has_equivalent_spec=task.revision_id in equivalent
+            )
         ]
         if matching:
             yield separator + msgspec.json.encode(matching)[1:-1]
@@ -88,5 +90,5 @@ def _task_responses(request: Request, listing: pb.ListTasksResponse) -> TaskResp
         {service.id: from_message(service, Service) for service in listing.services},
         {revision.id: from_message(revision, Revision) for revision in listing.revisions},
         {network.id: from_message(network, Network) for network in listing.networks},
-        is_whole=has_full_view(request.node),
+        has_all_fields=has_full_view(request.node),
     )

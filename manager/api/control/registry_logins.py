@@ -82,7 +82,7 @@ class RegistryLoginMethods:
         await self._consensus.read_barrier()
         snapshot = self._store.view
         logins = [_summary(stored) for stored in require_cluster(snapshot).logins]
-        for service in filter(caller_rights().shows, snapshot.services()) if request.with_services else ():
+        for service in filter(caller_rights().can_see, snapshot.services()) if request.with_services else ():
             logins += [_summary(stored, service.spec.name) for stored in service.logins]
         return pb.ListRegistryLoginsResponse(logins=logins, can_store=can_store(snapshot, "Service.logins"))
 
@@ -90,7 +90,7 @@ class RegistryLoginMethods:
         registry = parse_reference(request.reference).registry
         await self._consensus.read_barrier()
         snapshot = self._store.view
-        services = filter(caller_rights().shows, filter(None, map(snapshot.service_by_name, request.services)))
+        services = filter(caller_rights().can_see, filter(None, map(snapshot.service_by_name, request.services)))
         refusals: list[NotFound | PermissionDenied] = []
         stored = decide.logins_for(snapshot, request.reference, services)
         supplied = [request.login] if request.login.ByteSize() else []

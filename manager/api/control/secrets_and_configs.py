@@ -71,21 +71,21 @@ def create_decision(spec: SecretSpec | ConfigSpec, new_id: Callable[[], str], ri
 def secret_update_decision(request: pb.UpdateSecretRequest, rights: Rights) -> Decide:
     labels = dict(request.labels)
     return lambda snapshot: relabel_payload(
-        one_secret(snapshot, request.id, rights.shows), request.version, labels, same_data=request.same_data
+        one_secret(snapshot, request.id, rights.can_see), request.version, labels, same_data=request.same_data
     )
 
 
 def config_update_decision(request: pb.UpdateConfigRequest, rights: Rights) -> Decide:
     labels = dict(request.labels)
-    return lambda snapshot: relabel_payload(one_config(snapshot, request.id, rights.shows), request.version, labels)
+    return lambda snapshot: relabel_payload(one_config(snapshot, request.id, rights.can_see), request.version, labels)
 
 
 def secret_remove_decision(request: pb.RemoveSecretRequest, rights: Rights) -> Decide:
-    return lambda snapshot: remove_payload(snapshot, one_secret(snapshot, request.id, rights.shows))
+    return lambda snapshot: remove_payload(snapshot, one_secret(snapshot, request.id, rights.can_see))
 
 
 def config_remove_decision(request: pb.RemoveConfigRequest, rights: Rights) -> Decide:
-    return lambda snapshot: remove_payload(snapshot, one_config(snapshot, request.id, rights.shows))
+    return lambda snapshot: remove_payload(snapshot, one_config(snapshot, request.id, rights.can_see))
 
 
 class PayloadMethods:
@@ -106,7 +106,7 @@ class PayloadMethods:
         rights = caller_rights()
         version, plan = await self._writer.update(secret_update_decision(request, rights))
         # If nothing changed, return the secret as currently stored.
-        written = plan.written(Secret, version) or one_secret(self._store.view, request.id, rights.shows)
+        written = plan.written(Secret, version) or one_secret(self._store.view, request.id, rights.can_see)
         return to_message(written, types_pb2.Secret)
 
     async def RemoveSecret(self, request: pb.RemoveSecretRequest, context: Any) -> pb.RemoveSecretResponse:
@@ -127,7 +127,7 @@ class PayloadMethods:
         rights = caller_rights()
         version, plan = await self._writer.update(config_update_decision(request, rights))
         # If nothing changed, return the config as currently stored.
-        written = plan.written(Config, version) or one_config(self._store.view, request.id, rights.shows)
+        written = plan.written(Config, version) or one_config(self._store.view, request.id, rights.can_see)
         return to_message(written, types_pb2.Config)
 
     async def RemoveConfig(self, request: pb.RemoveConfigRequest, context: Any) -> pb.RemoveConfigResponse:
@@ -208,6 +208,8 @@ def _one_payload(snapshot: Snapshot, kind: str, name: str, rights: Rights) -> Se
     """Return the secret or config with this id, id prefix or name, even if only later versions of it remain."""
     _check_kind(kind)
     newest = newest_secret(snapshot, name) if kind == "secret" else newest_config(snapshot, name)
-    if newest is not None and rights.shows(newest):
+    if newest is not None and rights.can_see(newest):
         return newest
-    return one_secret(snapshot, name, rights.shows) if kind == "secret" else one_config(snapshot, name, rights.shows)
+    return (
+        one_secret(snapshot, name, rights.can_see) if kind == "secret" else one_config(snapshot, name, rights.can_see)
+    )

@@ -45,7 +45,7 @@ from pyswarm.manager.api.selection import find_nodes, find_services, one_node, o
 from pyswarm.manager.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.explain.explanation import task_name
 from pyswarm.manager.leader.roles import check_demotion
-from pyswarm.manager.operations.nodes import check_may_manage, remove_node
+from pyswarm.manager.operations.nodes import check_can_be_manager, remove_node
 from pyswarm.manager.orchestrator.moves.rebalance import PlannedMove, check_can_be_rebalanced, rebalance
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
@@ -147,7 +147,7 @@ class ControlServicer(
                 raise OutOfSequence(f"node {node.id} is at version {node.version}, not {request.version}")
             others: tuple[Change, ...] = ()
             if spec.role is Role.MANAGER:
-                check_may_manage(node)
+                check_can_be_manager(node)
             if node.spec.role is Role.MANAGER and spec.role is Role.WORKER:
                 check_demotion(snapshot, node.id, reachable)
                 # Of two concurrent demotions, the later one is validated against the result of the earlier one.
@@ -194,7 +194,7 @@ class ControlServicer(
             with rights.masking_errors():
                 version, plan = await self._writer.update(update)
         # If nothing changed, return the service as currently stored.
-        written = plan.written(Service, version) or one_service(self._store.view, request.id, rights.shows)
+        written = plan.written(Service, version) or one_service(self._store.view, request.id, rights.can_see)
         return to_message(rights.redact(written), types_pb2.Service)
 
     async def RemoveService(self, request: pb.RemoveServiceRequest, context: Any) -> pb.RemoveServiceResponse:
@@ -221,7 +221,7 @@ class ControlServicer(
         if not request.dry_run:
             outcome = await self._writer.write_batch(changes)
             # Skip tasks that changed meanwhile: they are already moving, or have ended, for another reason.
-            skipped = {c.object.id for part in outcome.overtaken for c in part.changes if isinstance(c, Update)}
+            skipped = {c.object.id for part in outcome.conflicted_parts for c in part.changes if isinstance(c, Update)}
             moves = tuple(move for move in moves if move.task.id not in skipped)
         return pb.RebalanceServicesResponse(
             moves=[_move_message(snapshot, move) for move in moves], version=snapshot.version

@@ -169,7 +169,7 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
     as_sent, logins = _request_as_sent(request, rights), logins_in(request.logins)
 
     def decide(snapshot: Snapshot) -> Plan:
-        service = one_service(snapshot, request.id, rights.shows)
+        service = one_service(snapshot, request.id, rights.can_see)
         if request.hold:
             resume = request.hold == pb.UPDATE_RESUME
             plan = services.pause_or_resume_update(
@@ -195,7 +195,7 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
 
 def _refuse_stripped_spec(id: str, spec: ServiceSpec, rights: Rights, error: InvalidArgument, view: Snapshot) -> Plan:
     """If the spec is invalid because an older client dropped fields, tell the user to upgrade that client."""
-    check_keeps_newer_fields(one_service(view, id, rights.shows).spec, spec)
+    check_keeps_newer_fields(one_service(view, id, rights.can_see).spec, spec)
     raise error
 
 
@@ -204,7 +204,7 @@ def _request_as_sent(request: pb.CreateServiceRequest | pb.UpdateServiceRequest,
 
 
 def service_remove_decision(request: pb.RemoveServiceRequest, rights: Rights) -> Decide:
-    return lambda snapshot: services.remove_service(snapshot, one_service(snapshot, request.id, rights.shows).id)
+    return lambda snapshot: services.remove_service(snapshot, one_service(snapshot, request.id, rights.can_see).id)
 
 
 def _unknown_write(_write: pb.ClusterWrite, _new_id: NewId, _rights: Rights) -> Decide:

@@ -24,8 +24,8 @@ from pyswarm.manager.ca.renewal import (
     certified_node,
     certified_role,
     check_renewable,
-    proven_certificate,
     renewal,
+    verify_key_possession,
 )
 from pyswarm.manager.ca.root import BACKDATE_SECONDS, certificate_to_pem
 from pyswarm.manager.ca.signer import Signer
@@ -182,7 +182,9 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
     ) -> pb.RenewNodeCertificateResponse:
         cluster, peer = self._cluster(), current_caller().peer
         try:
-            expired = proven_certificate(cluster.root_ca, request.certificate_pem, request.csr_pem, request.signature)
+            expired = verify_key_possession(
+                cluster.root_ca, request.certificate_pem, request.csr_pem, request.signature
+            )
             identity = check_renewable(self._store.view, expired)
         except (PermissionDenied, NotFound) as error:
             log.warning("expired certificate refused", reason=error.message, peer=peer)

@@ -72,7 +72,7 @@ def visible_volumes(
             *map(snapshot.service, entry.service_ids),
             *map(snapshot.service_by_name, data_owners.get(name, ())),
         )
-        names = sorted({service.spec.name for service in services if service is not None and rights.shows(service)})
+        names = sorted({service.spec.name for service in services if service is not None and rights.can_see(service)})
         if rights.scope is None or names or rights.scope.has_volume(snapshot, name):
             size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
             row = visible.volumes.add(volume=entry.volume, size_bytes=size_bytes, services=names)

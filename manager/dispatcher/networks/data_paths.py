@@ -32,7 +32,7 @@ TEXT_MAX: Final = 500
 _QUOTED_LENGTH_MAX: Final = 60
 
 
-def knows_networks(snapshot: Snapshot) -> bool:
+def can_store_network_fields(snapshot: Snapshot) -> bool:
     """Whether all managers can read data paths, node numbers, network problems and `TaskStatus.is_shut`."""
     return can_store(snapshot, "NodeDescription.data_path")
 

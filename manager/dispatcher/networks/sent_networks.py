@@ -52,7 +52,7 @@ class SentNetworks:
         """The digests from earlier sessions, by topic id. Cleared by the first update."""
 
     @property
-    def knows_networks(self) -> bool:
+    def supports_networks(self) -> bool:
         return "place" in self._kinds
 
     def must_wait(self, table: NetworkTable) -> bool:
@@ -67,7 +67,7 @@ class SentNetworks:
         node = table.snapshot.node(self._node_id)
         held, self._held = self._held, {}
         if (
-            not self.knows_networks
+            not self.supports_networks
             or node is None
             or (place := data_path_role_of(node, cluster_spec(table.snapshot))) is None
         ):

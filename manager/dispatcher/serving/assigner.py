@@ -86,7 +86,7 @@ class Assigner:
         networks, session = self._dispatcher.networks, (self._node_id, self._session_id)
         stop = self._dispatcher.listen(self._node_id, self._on_wake)
         networks.releases.opened(*session)
-        if not self._sent_networks.knows_networks:
+        if not self._sent_networks.supports_networks:
             networks.release(networks.releases.closed(*session))
         if "image" in self._kinds:
             self._images = self._dispatcher.images.opened(self._node_id, self._layers_port)

@@ -73,7 +73,7 @@ class ClockWatch:
             for node_id, condition in self._tracker.update({**self.offsets, **managers}, reference, now=now).items():
                 self._node_writer.observe_condition(node_id, CLOCK_SKEW, condition)
 
-    def excuses_timeout(self, node_id: str) -> bool:
+    def may_be_locked_out(self, node_id: str) -> bool:
         """Return whether a timed-out node may be alive, but locked out by clock skew or its expired certificate.
 
         A failed TLS handshake does not identify the node, so this is inferred. If the node has to fix the problem

@@ -22,7 +22,7 @@ from pyswarm.manager.dispatcher.liveness import Liveness
 from pyswarm.manager.dispatcher.serving.clock_watch import ClockWatch
 from pyswarm.manager.dispatcher.serving.identity_guard import IdentityGuard
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
-from pyswarm.manager.dispatcher.serving.outage import mark_unheard, probe_until_connected
+from pyswarm.manager.dispatcher.serving.outage import mark_unknown, probe_until_connected
 from pyswarm.manager.dispatcher.serving.state_writer import StateWriter, in_state
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -151,7 +151,7 @@ class NodeWatch:
         def unheard(node: Node) -> Node:
             return self._in_state(node, NodeState.UNKNOWN, "no heartbeat since the managers recovered")
 
-        await mark_unheard(node_ids, store=self._store, writer=self._writer, unheard=unheard)
+        await mark_unknown(node_ids, store=self._store, writer=self._writer, unheard=unheard)
         self._may_open.set()
         await probe_until_connected(node_ids, store=self._store)
 
@@ -210,7 +210,7 @@ class NodeWatch:
         if self.identities.release(node_id):
             # The machine that waits for the session is this node, rebooted or moved.
             self._liveness.expect([node_id], now=self._now())
-        elif self.clocks.excuses_timeout(node_id):
+        elif self.clocks.may_be_locked_out(node_id):
             log.warning(
                 "node not marked down: clock skew or an expired certificate blocks its heartbeats", node=node_id
             )

@@ -30,7 +30,7 @@ DISCARD_PORT = 9
 """The discard service (RFC 863). Nothing needs to listen there: only sending the datagram matters."""
 
 
-async def mark_unheard(
+async def mark_unknown(
     node_ids: Collection[str], *, store: Store, writer: Writer, unheard: Callable[[Node], Node]
 ) -> None:
     """Replace each of the given nodes that is READY with the record that `unheard` returns for it."""

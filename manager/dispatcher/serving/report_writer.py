@@ -6,7 +6,7 @@ from functools import partial
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
-from pyswarm.manager.dispatcher.networks.data_paths import knows_networks
+from pyswarm.manager.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.dispatcher.reports import Report, fold
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import can_store
@@ -117,11 +117,11 @@ class ReportWriter:
                 await self._writer.update(partial(fold, reports=reports, now=now), attempts=ATTEMPTS)
                 return
             outcome = await self._writer.write_batch(plan.changes)
-            if not outcome.overtaken:
+            if not outcome.conflicted_parts:
                 return
-            conflicting_ids = {_task_id(change) for part in outcome.overtaken for change in part.changes}
+            conflicting_ids = {_task_id(change) for part in outcome.conflicted_parts for change in part.changes}
             reports = [report for report in reports if report.task_id in conflicting_ids]
-        raise outcome.overtaken[0].conflict
+        raise outcome.conflicted_parts[0].conflict
 
     def _take_due(self, newer: list[Report]) -> list[Report]:
         cluster = self._store.view.cluster
@@ -141,7 +141,7 @@ class ReportWriter:
             task = self._store.view.task(report.task_id)
             if task is None or task.node_id != report.node_id:
                 continue
-            is_shut = report.status.is_shut and not knows_networks(self._store.view)
+            is_shut = report.status.is_shut and not can_store_network_fields(self._store.view)
             if (is_shut or report.status.listeners is not None) and not report.status.state.is_terminal:
                 self._deferred[task.id] = report
             else:

@@ -6,8 +6,8 @@ The I/O side of `trust_reports.py` in the parent package.
 from pyswarm.common.clock import Clock
 from pyswarm.manager.ca.renewal import certified_node
 from pyswarm.manager.dispatcher.trust_reports import (
+    RenewalSlots,
     TrustReport,
-    Turns,
     expected_trust_report,
     head_start_seconds,
     record_report,
@@ -23,7 +23,7 @@ class TrustSync:
     def __init__(self, *, writer: Writer, clock: Clock) -> None:
         self._writer = writer
         self._clock = clock
-        self._turns = Turns()
+        self._turns = RenewalSlots()
 
     async def sync(self, node_id: str, role: Role, request: pb.SyncTrustRequest) -> pb.SyncTrustResponse:
         """`role` is the role in the sender's certificate. Raises NotFound, and any error of the write."""

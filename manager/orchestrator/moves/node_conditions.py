@@ -18,7 +18,7 @@ from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import worst_condition
-from pyswarm.manager.tasks.transitions import desire
+from pyswarm.manager.tasks.transitions import with_desired_state
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, NodeCondition, Severity
 from pyswarm.proto.model.objects import Move, Network, Node, Revision, Service, Task, revision_id
 from pyswarm.proto.model.states import TaskState
@@ -56,7 +56,7 @@ class ConditionPolicy:
             self.recheck_at = self._now + RECHECK_SECONDS
             return None
         reason = f"{_describe(node, condition)} (index {node.version})"
-        return replace(desire(task, TaskState.SHUTDOWN, reason), move=Move(reason, self._now))
+        return replace(with_desired_state(task, TaskState.SHUTDOWN, reason), move=Move(reason, self._now))
 
     def why_update_waits(self, slot: Slot) -> str:
         """Return why a slot keeps its running task for now: its replacement could start neither there nor elsewhere."""

@@ -59,17 +59,17 @@ def tasks_left_on(snapshot: Snapshot, node_id: str) -> int:
 
 
 def remove_if_dead(
-    snapshot: Snapshot, node_id: str, *, voters: Collection[str], heard_since: float, now: float
+    snapshot: Snapshot, node_id: str, *, voters: Collection[str], leader_since: float, now: float
 ) -> Plan:
     """Remove a node that has been down for as long as the cluster allows, or record in its status why it stays.
 
-    `voters` are the nodes in the Raft group. Time before `heard_since`, when this leader began, does not count: a
+    `voters` are the nodes in the Raft group. Time before `leader_since`, when this leader began, does not count: a
     cluster that was switched off as a whole must not lose the nodes that boot after its managers.
     """
     node, cluster = snapshot.node(node_id), snapshot.cluster
     if node is None or cluster is None or not is_lost(node):
         return Plan()
-    down_seconds = now - max(node.status.changed_at, heard_since)
+    down_seconds = now - max(node.status.changed_at, leader_since)
     is_voter = node.id in voters or node.manager_status is not None
     if _never_joined(node) and not is_voter and down_seconds >= NEVER_JOINED_SECONDS:
         return replace(remove_node(snapshot, node.id, force=False, now=now), why="it never finished joining")

@@ -36,7 +36,7 @@ from pyswarm.proto.model.states import Availability, NodeState, PlacementStrateg
 SETTLED_SECONDS = 10.0
 """A node that became ready this recently may go down again, so automatic rebalancing waits."""
 
-WIDE_NODES = 30
+OWN_POOL_NODES_MIN = 30
 """With at least this many nodes, a rebalanced service gets its own node pool, which is queried for each task."""
 
 
@@ -157,7 +157,7 @@ def _better_node(task: Task, revision: Revision, table: NodeTable, loads: "_Load
     """Move the task in the table and return its new node, or leave it and return ""."""
     source = table.infos[task.node_id]
     before = loads.of(source)
-    table.lift(task, revision)
+    table.take_off_node(task, revision)
     loads.change(source, -1)
     moved = replace(task, node_id="", id=f"{task.id}-moved")
     if has_cluster_mount(revision.task_template):
@@ -192,7 +192,9 @@ class _TrialPlacer:
         # Spreading over labels needs a pass over all nodes of the service, so it is done once for all of its tasks.
         preferences = revision.task_template.placement.preferences
         if not preferences or affinity_filter_for(self._snapshot, revision, self._table):
-            return place_one(self._snapshot, task, revision, self._table, now=self._now, wide_nodes=WIDE_NODES)
+            return place_one(
+                self._snapshot, task, revision, self._table, now=self._now, own_pool_nodes=OWN_POOL_NODES_MIN
+            )
         if self._spreading is None or self._spreading[0] != revision.id:
             self.end()
             self._spreading = (revision.id, SpreadPlacer(revision, self._table, self._now, None))

@@ -33,7 +33,7 @@ from pyswarm.proto.model.states import TaskState
 LOOPBACK_SECONDS: Final = 30.0
 """How long a new task may listen only on loopback, as the images of MongoDB and ClickHouse do while they initialize."""
 
-FURTHER_PORT_SECONDS: Final = 3.0
+EXTRA_PORT_SECONDS: Final = 3.0
 """How long an update waits for further published ports of a task that already serves one."""
 
 
@@ -61,7 +61,7 @@ def port_deadline(service: Service, task: Task) -> PortDeadline | None:
         return None
     if lacks_route and _is_held(task):
         return PortDeadline(math.inf)
-    return PortDeadline(task.status.timestamp + (PORT_WAIT_SECONDS if is_down else FURTHER_PORT_SECONDS))
+    return PortDeadline(task.status.timestamp + (PORT_WAIT_SECONDS if is_down else EXTRA_PORT_SECONDS))
 
 
 def _is_held(task: Task) -> bool:

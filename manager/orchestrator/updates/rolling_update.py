@@ -22,7 +22,7 @@ from pyswarm.manager.operations.cluster_volumes import with_conversions_kept
 from pyswarm.manager.operations.network_references import restore_removed_networks, with_networks
 from pyswarm.manager.operations.secrets import with_references
 from pyswarm.manager.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
-from pyswarm.manager.orchestrator.replica_count import scale_changes, with_count_kept
+from pyswarm.manager.orchestrator.replica_count import scale_changes, with_current_count
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.orchestrator.updates.progress import UpdateProgress, allowed_by_canary, is_overdue, progress_of
@@ -55,11 +55,11 @@ class UpdateStep(Struct, frozen=True):
 
 
 def decide_update(
-    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float, was_taken_up: bool = False
+    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float, was_adopted: bool = False
 ) -> UpdateStep:
     """Return the next step; an empty one when every slot is up to date or the update is paused.
 
-    `was_taken_up` is true if pending tasks have just adopted the current version in place (pending_revision.py).
+    `was_adopted` is true if pending tasks have just adopted the current version in place (pending_revision.py).
     """
     state = service.update_status.state
     must_be_replaced = _Outdated(snapshot, service)
@@ -67,7 +67,7 @@ def decide_update(
     config = current_update_config(service)
     if config.failure_action is FailureAction.RETRY:
         dirty = [slot for slot in dirty if not _is_left_to_restart_policy(service, slot, now)]
-    if not dirty and state is UpdateState.UNSET and (was_taken_up or _holds_older_tasks(service, slots)):
+    if not dirty and state is UpdateState.UNSET and (was_adopted or _holds_older_tasks(service, slots)):
         violations = placement_violations(snapshot, service)
         why: Why = "no task had to be replaced"
         if violations:
@@ -306,7 +306,7 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
     view, proxy_network = prepare_proxy_network(snapshot, (spec,))
     rolled_back = replace(
         service,
-        spec=with_conversions_kept(snapshot, service, with_count_kept(snapshot, service, spec)),
+        spec=with_conversions_kept(snapshot, service, with_current_count(snapshot, service, spec)),
         previous_spec=None,
         ports=allocate_ports(snapshot, spec, service),
         virtual_addresses=allocate_virtual_ips(view, spec, service),

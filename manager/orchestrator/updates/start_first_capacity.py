@@ -60,7 +60,7 @@ class StartFirstCapacity:
             return False
         if not holds_resources(old):
             return has_capacity(info, revision)
-        self._table.lift(old, old_revision)
+        self._table.take_off_node(old, old_revision)
         fits = has_capacity(info, revision)
         self._table.put_back(old, old_revision)
         return fits

@@ -19,7 +19,7 @@ class Disk(Protocol):
     """The assumed file system semantics. Descriptors are specific to the implementation; `close` releases them."""
 
     @property
-    def has_system_descriptors(self) -> bool:
+    def has_real_descriptors(self) -> bool:
         """Whether descriptors are real file descriptors, on which a caller may write and sync directly."""
 
     def make_directory(self, path: Path) -> None:
@@ -60,7 +60,7 @@ class Disk(Protocol):
 class RealDisk:
     """Implements `Disk` with system calls."""
 
-    has_system_descriptors = True
+    has_real_descriptors = True
 
     def make_directory(self, path: Path) -> None:
         missing = []

@@ -210,7 +210,7 @@ class Wal:
 
         Returns None if a new segment is needed or the disk has no real descriptors; call `append` then. Does not block.
         """
-        if not self._disk.has_system_descriptors or not self._has_space_for(content):
+        if not self._disk.has_real_descriptors or not self._has_space_for(content):
             return None
         return self._seal(content, mark, *self._zero_fill_range(self._offset + _frame_bytes(content)))
 

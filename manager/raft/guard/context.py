@@ -1,7 +1,7 @@
 """State shared by the parts of the guard: the core, the peers and the current time.
 
-The core must see a peer as connected only while it may send to that peer; `show` and
-`hide` enforce that.
+The core must see a peer as connected only while it may send to that peer; `mark_connected` and
+`mark_disconnected` enforce that.
 Created by guard.py; used by follower.py, snapshot_traffic.py, election_handler.py, leader.py and terms.py.
 """
 
@@ -86,7 +86,7 @@ class GuardContext:
         self.core: Core = None  # type: ignore[assignment]
         self.linked: set[str] = set()
         """Peers with an open stream."""
-        self.shown: set[str] = set()
+        self.connected_peers: set[str] = set()
         """Peers that the core may send to."""
         self.progress: dict[str, FollowerProgress] = {}
         """This leader's followers, including learners; empty unless this member leads."""
@@ -155,26 +155,26 @@ class GuardContext:
 
     # -- the core's view of its peers
 
-    def show(self, raft_id: str) -> None:
+    def mark_connected(self, raft_id: str) -> None:
         """Let the core send to a peer, if it may now."""
-        if raft_id in self.shown or raft_id not in self.linked or not self.knows(raft_id):
+        if raft_id in self.connected_peers or raft_id not in self.linked or not self.knows(raft_id):
             return
         progress = self.progress.get(raft_id)
-        may_send = self.may_campaign if progress is None else progress.may_be_sent_to
+        may_send = self.may_campaign if progress is None else progress.can_receive_appends
         if may_send:
-            self.shown.add(raft_id)
+            self.connected_peers.add(raft_id)
             self._connected(self.peer(raft_id))
 
-    def show_linked(self) -> None:
+    def mark_linked_connected(self) -> None:
         for raft_id in self.linked:
-            self.show(raft_id)
+            self.mark_connected(raft_id)
 
-    def hide(self, raft_id: str) -> None:
-        if raft_id in self.shown:
-            self.shown.discard(raft_id)
+    def mark_disconnected(self, raft_id: str) -> None:
+        if raft_id in self.connected_peers:
+            self.connected_peers.discard(raft_id)
             self._disconnected(self.peer(raft_id))
 
-    def hide_all(self) -> None:
+    def mark_all_disconnected(self) -> None:
         self.may_campaign = False
-        for raft_id in list(self.shown):
-            self.hide(raft_id)
+        for raft_id in list(self.connected_peers):
+            self.mark_disconnected(raft_id)

@@ -98,7 +98,7 @@ class ElectionHandler:
         if leader is not None and self._elections.suspects_leader:
             self._context.deliver(leader, {"type": "timeout_now", "term": self._context.term})
         self._context.may_campaign = True
-        self._context.show_linked()
+        self._context.mark_linked_connected()
 
     def on_timeout_now(self, node: RaftNode, message: TimeoutNow) -> None:
         """Accept a leadership transfer, but only from the current leader."""
@@ -112,7 +112,7 @@ class ElectionHandler:
 
     def send_request(self, node: RaftNode, message: dict[str, Any]) -> None:
         """Send the core's vote request to `node`. A candidate votes for itself, so the request waits for the disk."""
-        self._context.hide_all()
+        self._context.mark_all_disconnected()
         term = message["term"]
         self._elections.take_part(term, self._context.now)
         self._elections.begin_campaign(term)

@@ -31,7 +31,7 @@ class DurabilityGate:
         else:
             self._held.append((needs, raft_id, message))
 
-    def open_to(self, durable: int) -> None:
+    def release_up_to(self, durable: int) -> None:
         """Send, in order, the messages that waited for the journal to be durable up to `durable`."""
         self._durable = durable
         while self._held and self._held[0][0] <= durable:

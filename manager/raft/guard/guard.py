@@ -186,7 +186,7 @@ class Guard(Transport):  # type: ignore[misc]
     def durable(self, now: float) -> None:
         """Release what waited for the journal to be durable up to `journal.durable_position`."""
         self._context.now = self._context.disk_heard_at = now
-        self._context.gate.open_to(self._context.journal.durable_position)
+        self._context.gate.release_up_to(self._context.journal.durable_position)
         if self._context.core.is_leader:
             self._leader.report_matches()
 
@@ -205,28 +205,28 @@ class Guard(Transport):  # type: ignore[misc]
         node = context.learners[member.raft_id] = RaftNode(member)
         self._leader.add(node.id)
         self._onReadonlyNodeConnected(node)
-        context.shown.add(node.id)
+        context.connected_peers.add(node.id)
         if node.id not in context.linked:
-            context.hide(node.id)
+            context.mark_disconnected(node.id)
         context.core.send_appends()
 
     def forget_learner(self, raft_id: str) -> None:
         node = self._context.learners.get(raft_id)
         if node is not None:
-            self._context.hide(raft_id)
+            self._context.mark_disconnected(raft_id)
             self._leader.drop(raft_id)
             del self._context.learners[raft_id]
             self._onReadonlyNodeDisconnected(node)
 
     def link_up(self, raft_id: str) -> None:
         self._context.linked.add(raft_id)
-        self._context.show(raft_id)
+        self._context.mark_connected(raft_id)
 
     def link_down(self, raft_id: str, now: float) -> None:
         self._context.now = now
         self._election_handler.link_lost(raft_id)
         self._context.linked.discard(raft_id)
-        self._context.hide(raft_id)
+        self._context.mark_disconnected(raft_id)
         if raft_id in self._context.progress:
             self._context.progress[raft_id].link_lost()
 
@@ -235,7 +235,7 @@ class Guard(Transport):  # type: ignore[misc]
         for raft_id in list(self._context.learners):
             self.forget_learner(raft_id)
         self._leader.resign()
-        self._context.hide_all()
+        self._context.mark_all_disconnected()
         if state == LEADER:
             self._leader.elected()
 
@@ -289,10 +289,10 @@ class Guard(Transport):  # type: ignore[misc]
         self._context.network.add_peer(node.member)
         if self._context.core.is_leader:
             self._leader.add(node.id)
-        self._context.show(node.id)
+        self._context.mark_connected(node.id)
 
     def dropNode(self, node: RaftNode) -> None:
-        self._context.hide(node.id)
+        self._context.mark_disconnected(node.id)
         self._context.nodes.pop(node.id, None)
         self._context.heard_at.pop(node.id, None)
         self._leader.drop(node.id)

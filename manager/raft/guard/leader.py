@@ -31,7 +31,7 @@ class LeaderHandler:
     def elected(self) -> None:
         for raft_id in self._context.nodes:
             self.add(raft_id)
-        self._context.show_linked()
+        self._context.mark_linked_connected()
 
     def add(self, raft_id: str) -> None:
         """Start tracking the progress of `raft_id`. Resets it when a learner becomes a voter."""
@@ -98,21 +98,22 @@ class LeaderHandler:
         )
         context.post(raft_id, append)
         if progress.is_window_full:
-            context.hide(raft_id)
+            context.mark_disconnected(raft_id)
 
     @property
     def has_commit_update(self) -> bool:
         """Whether an unpaused follower has not been sent the latest commit index."""
         context = self._context
         committed = context.core.raftCommitIndex
-        return any(p.sent_commit < committed and id in context.shown for id, p in context.progress.items())
+        return any(p.sent_commit < committed and id in context.connected_peers for id, p in context.progress.items())
 
     def send_commit_update(self) -> None:
         """Send the commit index to followers that have not received it with an entry."""
         context = self._context
         committed = context.core.raftCommitIndex
         if any(
-            p.needs_commit_update(committed, context.now) and id in context.shown for id, p in context.progress.items()
+            p.needs_commit_update(committed, context.now) and id in context.connected_peers
+            for id, p in context.progress.items()
         ):
             context.core.send_appends()
 
@@ -130,7 +131,7 @@ class LeaderHandler:
             self._feed.advance(raft_id, progress)
             if progress.is_unanswered(context.now):
                 progress.link_lost()
-            is_replicating = raft_id in context.shown
+            is_replicating = raft_id in context.connected_peers
             idle_since = (
                 max(progress.heartbeat_sent_at, progress.heard_at) if is_replicating else progress.heartbeat_sent_at
             )
@@ -138,7 +139,7 @@ class LeaderHandler:
                 self._send_heartbeat(raft_id, progress)
             if context.settings.heartbeat_seconds * 2 <= context.now - progress.heard_at < STALL_GRACE_SECONDS:
                 self._count_tcp_acknowledgement(raft_id)
-            context.show(raft_id)
+            context.mark_connected(raft_id)
 
     def _count_tcp_acknowledgement(self, raft_id: str) -> None:
         """A silent follower whose kernel acknowledges data is only stalled: count it for check quorum.
@@ -163,7 +164,7 @@ class LeaderHandler:
         """Handle a reply. Return whether the core needs a tick, which it does not for an already committed entry."""
         context = self._context
         progress = context.progress[node.id]
-        was_connected = node.id in context.shown
+        was_connected = node.id in context.connected_peers
         progress.heard_at = context.now
         rewind = None
         if isinstance(message, AppendReply):
@@ -186,7 +187,7 @@ class LeaderHandler:
             # Any reply counts for check quorum, and a rewind also sets the next index.
             next_index = progress.match + 1 if rewind is None else rewind
             self._report_to_core(node, next_index, is_rewind=rewind is not None)
-        context.show(node.id)
+        context.mark_connected(node.id)
         needs_tick = not isinstance(message, AppendReply) or rewind is not None or not was_connected
         return needs_tick or progress.reported > context.committed
 

@@ -58,7 +58,7 @@ class FollowerProgress:
     """The newest commit index that the follower was sent."""
 
     @property
-    def may_be_sent_to(self) -> bool:
+    def can_receive_appends(self) -> bool:
         return self.snapshot is None and not self.is_window_full
 
     @property

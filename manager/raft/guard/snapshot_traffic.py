@@ -25,7 +25,7 @@ class SnapshotFeed:
 
     def begin(self, raft_id: str, progress: FollowerProgress) -> None:
         """Start a transfer in place of the core's. Marking the follower disconnected ends the core's send loop."""
-        self._context.hide(raft_id)
+        self._context.mark_disconnected(raft_id)
         if progress.snapshot is None:
             stream = int.from_bytes(self._entropy.bytes(6), "big")
             frames = FramePrefetcher(self._snapshots, self._context.host.run_in_thread)

@@ -270,7 +270,9 @@ def _order_failure(order: messages.Order, authorizations: list[messages.Authoriz
     for authorization in authorizations:
         if authorization.status == messages.STATUS_PENDING:
             if _http_challenge(authorization) is None:
-                return AcmeFailed("refused", "the CA offers no HTTP-01 challenge for this name", problems.OWN_REMEDY)
+                return AcmeFailed(
+                    "refused", "the CA offers no HTTP-01 challenge for this name", problems.OWN_CERTIFICATE_REMEDY
+                )
         elif authorization.status != messages.STATUS_VALID and (problem := _challenge_problem(authorization)):
             return problems.validation_failure(problem)
     if order.status == messages.STATUS_PENDING:

@@ -10,7 +10,9 @@ from pyswarm.manager.routes.certificates.jobs import AcmeFailed
 
 RETRY_REMEDY: Final = "The request is repeated automatically."
 DIRECTORY_REMEDY: Final = "Check the CA's status and URL: `pyswarm proxy update --acme-directory URL`."
-OWN_REMEDY: Final = "Fix what the CA reports, or give the route your own certificate with `certificate: SECRET`."
+OWN_CERTIFICATE_REMEDY: Final = (
+    "Fix what the CA reports, or give the route your own certificate with `certificate: SECRET`."
+)
 ORDER_GONE: Final = AcmeFailed("refused", "the order is no longer valid", RETRY_REMEDY)
 
 _TYPE_PREFIX: Final = "urn:ietf:params:acme:error:"
@@ -31,7 +33,7 @@ _CAUSES: Final = {
     "dns": ("the name does not resolve for the CA", _DNS_REMEDY),
     "connection": ("the CA cannot connect to port 80", f"Open port 80 to the internet. {_DNS_REMEDY}"),
     "caa": ("a CAA record forbids this CA", "Add the CA to the domain's CAA records."),
-    "rejectedIdentifier": ("the CA does not issue for this name", OWN_REMEDY),
+    "rejectedIdentifier": ("the CA does not issue for this name", OWN_CERTIFICATE_REMEDY),
     "invalidContact": ("the CA refused the email address", _EMAIL_REMEDY),
     "unsupportedContact": ("the CA refused the email address", _EMAIL_REMEDY),
     "externalAccountRequired": ("the CA requires external account binding, which is not supported", DIRECTORY_REMEDY),
@@ -94,7 +96,7 @@ def directory_failure(status: int, problem: AcmeProblem | None, retry_after_seco
 
 
 def refusal(problem: AcmeProblem, retry_after_seconds: float = 0.0) -> AcmeFailed:
-    cause, remedy = _CAUSES.get(problem.code, ("the CA refused the request", OWN_REMEDY))
+    cause, remedy = _CAUSES.get(problem.code, ("the CA refused the request", OWN_CERTIFICATE_REMEDY))
     return AcmeFailed("refused", _with_details(cause, problem), remedy, retry_after_seconds)
 
 

@@ -13,7 +13,7 @@ from pyswarm.manager.store.kinds import nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.state import cluster_of, with_cluster, with_job
 from pyswarm.manager.volumes.policies import with_policy
-from pyswarm.manager.volumes.records import new_operation, starting
+from pyswarm.manager.volumes.records import new_operation, start_changes
 from pyswarm.manager.volumes.sets import services_using
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import images_of
@@ -79,7 +79,7 @@ def start_create(
     assert not any(cluster_of(volume).epoch for volume in volumes), "only a new volume may start empty"
     operation = replacing_operation(OperationKind.CREATE, volumes, node.id, now, new_id)
     parts = tuple(replace(part, is_conversion=part.name in converted) for part in operation.volumes)
-    return list(starting(snapshot, replace(operation, volumes=parts), volumes))
+    return list(start_changes(snapshot, replace(operation, volumes=parts), volumes))
 
 
 def start_move(
@@ -95,7 +95,7 @@ def start_move(
     images = {image for service in services for image in images_of(service.spec.task_template)}
     operation = replacing_operation(OperationKind.MOVE, volumes, destination.id, now, new_id)
     operation = replace(operation, phase=OperationPhase.FETCHING, reason=reason, images=tuple(sorted(images)))
-    return list(starting(snapshot, operation, volumes))
+    return list(start_changes(snapshot, operation, volumes))
 
 
 def start_snapshot(
@@ -110,7 +110,7 @@ def start_snapshot(
     """Snapshot a set of volumes together while their tasks are frozen. The snapshot has the same id in each volume."""
     operation, id = new_operation(OperationKind.SNAPSHOT, new_id(), volumes, now=now), new_id()
     parts = tuple(replace(part, new_copy_id=id, backup_id=id) for part in operation.volumes)
-    return starting(snapshot, replace(operation, volumes=parts, label=label, reason=reason), volumes)
+    return start_changes(snapshot, replace(operation, volumes=parts, label=label, reason=reason), volumes)
 
 
 def replacing_operation(

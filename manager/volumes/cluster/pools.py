@@ -26,7 +26,7 @@ class PoolState(NamedTuple):
     previous_version: int
     unrecorded_ids: frozenset[str] = frozenset()
     """The volumes that had no record when the report arrived. They may have been removed since the inspection."""
-    forgotten_ids: frozenset[str] = frozenset()
+    confirmed_unrecorded_ids: frozenset[str] = frozenset()
     """The subset of `unrecorded_ids` that had no record at the previous report either."""
     usage: PoolUsage = PoolUsage()
     largest_ids: tuple[str, ...] = ()
@@ -58,8 +58,8 @@ class PoolReports:
         largest = nlargest(LARGEST_MAX, filter(occupied_bytes, volumes.values()), key=occupied_bytes)
         pool = pool._replace(usage=pool_usage(report), largest_ids=tuple(entry.volume_id for entry in largest))
         if unrecorded_ids := frozenset(id for id in volumes if snapshot.find(ManagedVolume, id) is None):
-            forgotten_ids = unrecorded_ids.intersection(() if previous is None else previous.unrecorded_ids)
-            pool = pool._replace(unrecorded_ids=unrecorded_ids, forgotten_ids=forgotten_ids)
+            confirmed_unrecorded_ids = unrecorded_ids.intersection(() if previous is None else previous.unrecorded_ids)
+            pool = pool._replace(unrecorded_ids=unrecorded_ids, confirmed_unrecorded_ids=confirmed_unrecorded_ids)
         self.by_node[node_id] = pool
         entries = {volumes[id].name: volumes[id] for id in sorted(unrecorded_ids) if has_data(volumes[id])}
         self._unrecorded = {id: names for id, names in (self._unrecorded | {node_id: entries}).items() if names}

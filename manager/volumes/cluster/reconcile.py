@@ -81,7 +81,7 @@ def _replace_new_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now:
 
 def _recovered_records(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> Iterator[ManagedVolume]:
     """Yield records for active copies that have none, so that a deploy does not put an empty volume in their place."""
-    if not pool.forgotten_ids or not can_store(snapshot, ManagedVolume.__name__):
+    if not pool.confirmed_unrecorded_ids or not can_store(snapshot, ManagedVolume.__name__):
         return
     remaining = max(0, COPIES_MAX - len(snapshot.ids_by(ManagedVolume, "node", node_id)))
     for entry in list(filter(_has_active_copy, _unrecorded_entries(snapshot, pool)))[:remaining]:
@@ -91,7 +91,11 @@ def _recovered_records(snapshot: Snapshot, node_id: str, pool: PoolState, now: f
 
 def _unrecorded_entries(snapshot: Snapshot, pool: PoolState) -> list[pb.PoolVolumeReport]:
     """Return the valid entries with data and without a record: one for each name, if possible an active one."""
-    ids = (id for id in sorted(pool.forgotten_ids) if _ID.fullmatch(id) and snapshot.find(ManagedVolume, id) is None)
+    ids = (
+        id
+        for id in sorted(pool.confirmed_unrecorded_ids)
+        if _ID.fullmatch(id) and snapshot.find(ManagedVolume, id) is None
+    )
     by_name = {
         entry.name: entry
         for entry in sorted((pool.volumes[id] for id in ids), key=_has_active_copy)

@@ -4,9 +4,9 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from pyswarm.common.specs.cluster_volumes import SET_OPTIONS
+from pyswarm.common.specs.cluster_volumes import GROUP_OPTIONS
 from pyswarm.common.values.volume_name import check_volume_name
-from pyswarm.manager.hidden_names import shown
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.ownership.dependents import Dependents
 from pyswarm.manager.ownership.references import Need
 from pyswarm.manager.ownership.volume_names import VolumeUse
@@ -37,7 +37,7 @@ from pyswarm.manager.volumes.cluster.state import (
 )
 from pyswarm.manager.volumes.copies import name_of_node
 from pyswarm.manager.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
-from pyswarm.manager.volumes.records import starting
+from pyswarm.manager.volumes.records import start_changes
 from pyswarm.manager.volumes.sets import nodes_with_volume, services_using, tasks_using
 from pyswarm.manager.volumes.transitions import plan_takeover
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
@@ -93,7 +93,7 @@ def update(
     changed = [with_options(volume, {**cluster_of(volume).options, **options}, now)]
     if changed[0].policy.target not in ("", volume.policy.target):
         lookup.one_target(snapshot, changed[0].policy.target)
-    if shared := {key: value for key, value in options.items() if key in SET_OPTIONS}:
+    if shared := {key: value for key, value in options.items() if key in GROUP_OPTIONS}:
         others = cluster_set(snapshot, volume)[1:]
         changed += [with_options(vol, {**cluster_of(vol).options, **shared}, now) for vol in others]
     return Plan(tuple(map(Update, changed)), why=f"the options of volume {volume.name} were set")
@@ -118,15 +118,16 @@ def remove(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     users = users_of_cluster_volume(snapshot, volume)
     if services := [user.spec.name for user in users if isinstance(user, Service)]:
         raise FailedPrecondition(
-            f"volume {name} is in use by service {shown(*services)}", remedy="Remove the service or its mount first."
+            f"volume {name} is in use by service {mask_names(*services)}",
+            remedy="Remove the service or its mount first.",
         )
     if users and isinstance(users[0], Task):
         raise FailedPrecondition(
-            f"volume {name} is in use by task {shown(users[0].id)}", remedy="Try again when the task has stopped."
+            f"volume {name} is in use by task {mask_names(users[0].id)}", remedy="Try again when the task has stopped."
         )
     lookup.check_idle(snapshot, name, volume.node_id)
     if users:
-        user = f"{KIND_OF[type(users[0])].name} {shown(users[0].id)}"
+        user = f"{KIND_OF[type(users[0])].name} {mask_names(users[0].id)}"
         raise FailedPrecondition(f"volume {name} is in use by {user}", remedy="Try again when the operation has ended.")
     marked = marked_for_removal(volume)
     change = Update(marked) if cluster_of(marked).pending_jobs else Delete("volume", volume.id, volume.version)
@@ -187,7 +188,7 @@ def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, no
     if not cluster_of(volume).conflict:
         _check_no_newer_copy(snapshot, volume, pools.replica_age_seconds(volume, node_id, now=now), now)
     operation = replacing_operation(OperationKind.FAILOVER, volumes, node_id, now, new_id)
-    return Plan(starting(snapshot, operation, volumes), why=f"a failover of volume {volume.name} was requested")
+    return Plan(start_changes(snapshot, operation, volumes), why=f"a failover of volume {volume.name} was requested")
 
 
 def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds: float | None, now: float) -> None:

@@ -77,10 +77,10 @@ def is_settled(snapshot: Snapshot, volume: ManagedVolume) -> bool:
     """Whether the volume is healthy, and no operation works on its copies or replicas."""
     operation = current_operation(snapshot, volume)
     is_busy = operation is not None and bool(operation.destination_node_id)
-    return is_healthy(snapshot, volume) and not is_busy and restore_reading(snapshot, volume) is None
+    return is_healthy(snapshot, volume) and not is_busy and restore_reading_from(snapshot, volume) is None
 
 
-def restore_reading(snapshot: Snapshot, volume: ManagedVolume) -> VolumeOperation | None:
+def restore_reading_from(snapshot: Snapshot, volume: ManagedVolume) -> VolumeOperation | None:
     """Return an unfinished `restore --as` that reads from this volume."""
     return next(iter(snapshot.found_by(VolumeOperation, "base", volume.id)), None)
 

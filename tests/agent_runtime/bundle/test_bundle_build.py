@@ -9,7 +9,7 @@ import pytest
 from pyswarm.agent_runtime.bundle import build, defaults, etc_files, runtime_spec, users
 from pyswarm.agent_runtime.bundle.compile_exec import ExecHandover, compile_exec
 from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps, explain_failure
-from pyswarm.agent_runtime.bundle.handover import Handover, of_daemon
+from pyswarm.agent_runtime.bundle.handover import Handover, daemon_handover
 from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec, User
 from pyswarm.agent_runtime.kernel import capabilities
@@ -101,8 +101,8 @@ def test_an_invalid_config_is_refused_with_a_remedy(config: dict[str, Any]) -> N
 def test_an_init_is_put_before_the_command_and_mounted_read_only_or_refused() -> None:
     config = pb.ContainerConfig(image="i", args=["run", "it"], init=True)
     spec = build.build("box", config, {}, msgspec.structs.replace(HOST, init_program="/opt/pyswarm-init"))
-    assert spec.process.args == (defaults.INIT_POINT, "--", "run", "it")
-    (mount,) = [mount for mount in spec.mounts if mount.destination == defaults.INIT_POINT]
+    assert spec.process.args == (defaults.INIT_PATH, "--", "run", "it")
+    (mount,) = [mount for mount in spec.mounts if mount.destination == defaults.INIT_PATH]
     assert (mount.type, mount.source) == ("bind", "/opt/pyswarm-init")
     assert "ro" in mount.options
     with pytest.raises(InvalidArgument, match="pyswarm-init is missing"):
@@ -205,7 +205,7 @@ def test_extra_hosts_may_name_the_container_itself() -> None:
 
 
 def program_of(spec: Spec) -> tuple[Any, Handover]:
-    given = of_daemon(spec, cgroup_files=2, has_stdin=False)
+    given = daemon_handover(spec, cgroup_files=2, has_stdin=False)
     return program_for(spec, given, seccomp=bytes(16), is_directory=frozenset(given.names)), given
 
 

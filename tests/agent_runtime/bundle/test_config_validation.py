@@ -16,7 +16,7 @@ from lib.examples import examples
 from pyswarm.agent_runtime.bundle import runtime_spec
 from pyswarm.agent_runtime.bundle.compile import compile_container
 from pyswarm.agent_runtime.bundle.drop_privileges import NO_FILTER
-from pyswarm.agent_runtime.bundle.handover import of_command_line
+from pyswarm.agent_runtime.bundle.handover import cli_handover
 from pyswarm.agent_runtime.bundle.initial_mounts import HostMounts
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable
@@ -164,5 +164,5 @@ def test_any_config_is_compiled_or_refused_with_its_invalid_field(path: tuple[An
         spec = decode(json.dumps(changed).encode())
     except InvalidConfig:  # whose constructor wants a field; anything else fails the test
         return
-    given_slots = of_command_line(spec, cgroup_files=2)
+    given_slots = cli_handover(spec, cgroup_files=2)
     compile_container(spec, given_slots, HostMounts(), seccomp=NO_FILTER, is_directory=frozenset()).encode()

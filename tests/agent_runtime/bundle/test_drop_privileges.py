@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm.agent_runtime.bundle.drop_privileges import (
-    AT_THE_GATE,
+    PARENT_BARRIER,
     Filter,
     StartBarrier,
     exec_process,
@@ -48,5 +48,5 @@ def test_a_profile_must_allow_only_the_calls_that_follow_the_filter(
 
 
 def test_a_child_that_waits_under_a_filter_cannot_install_another() -> None:
-    waiting = calls_behind_filter(Process(("/x",)), FILTER, AT_THE_GATE)
+    waiting = calls_behind_filter(Process(("/x",)), FILTER, PARENT_BARRIER)
     assert waiting.index("capset") < waiting.index("read")

@@ -1,7 +1,7 @@
 """The daemon compiles one start program for containers that differ only in host name and mount sources."""
 
 from pyswarm.agent_runtime.bundle import build
-from pyswarm.agent_runtime.bundle.handover import of_daemon
+from pyswarm.agent_runtime.bundle.handover import daemon_handover
 from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel.program import Program
@@ -18,7 +18,7 @@ def program_of(task: str, *, user: str = "") -> Program:
         env=[f"USER={user}"],
     )  # fmt: skip
     spec = build.build(task, config, {}, HOST)
-    given = of_daemon(spec, cgroup_files=2, has_stdin=False)
+    given = daemon_handover(spec, cgroup_files=2, has_stdin=False)
     return program_for(spec, given, seccomp=bytes(8), is_directory=frozenset(given.names))
 
 

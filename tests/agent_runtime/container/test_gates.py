@@ -12,7 +12,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.prepare import memory_file
 from pyswarm.agent_runtime.container.record import ExitRecord
-from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, StartFailed, StartGate
+from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, StartBarrierHandle, StartFailed
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
 from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Slot, Writer
@@ -37,7 +37,7 @@ class Daemon:
     def _on_exit(self, _: str, ended: ExitRecord | None) -> None:
         self.ended.put_nowait(ended)
 
-    async def hold(self, *command: str) -> StartGate:
+    async def hold(self, *command: str) -> StartBarrierHandle:
         await self.spawner.connect()
         folder = self.state.path("box")
         folder.mkdir()
@@ -46,12 +46,12 @@ class Daemon:
         opened = [calls.make()[program], *(os.open(each, os.O_RDONLY) for each in (folder, self._layer))]
         try:
             return await self.spawner.hold(
-                "box", opened, into_cgroup=False, terminal=False, when_sent=lambda: None, seconds=TIMEOUT_SECONDS
+                "box", opened, into_cgroup=False, terminal=False, on_sent=lambda: None, seconds=TIMEOUT_SECONDS
             )
         finally:
             close_all(opened)
 
-    async def replaced(self, gate: StartGate) -> set[str]:
+    async def replaced(self, gate: StartBarrierHandle) -> set[str]:
         """Die, and return which containers the spawner has for the next daemon."""
         gate.close()
         self.spawner.close()
@@ -63,7 +63,7 @@ def _that_waits(*command: str) -> bytes:
     w = Writer()
     w.call("fchdir", Slot(0), label="enter the layer")
     w.call("write", REPORT_SLOT, w.block(READY), 1, label="report that it is waiting")
-    w.call("read", GATE_SLOT, w.block(bytes(8)), 1, label="wait", least=1)
+    w.call("read", GATE_SLOT, w.block(bytes(8)), 1, label="wait", min_result=1)
     w.call("execve", w.text(f"bin/{command[0]}"), w.strings(command), w.strings([]), label="execute")
     return w.finish().encode()
 
@@ -75,7 +75,7 @@ async def daemon(tmp_path: Path, layer: Path, request: pytest.FixtureRequest) ->
     daemon.spawner.close()
 
 
-def start(daemon: Daemon, gate: StartGate) -> None:
+def start(daemon: Daemon, gate: StartBarrierHandle) -> None:
     daemon.state.publish_process("box")
     gate.open()
 

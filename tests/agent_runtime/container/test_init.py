@@ -8,7 +8,7 @@ import pytest_asyncio
 from lib.runtime_host import RuntimeHost
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.agent_runtime.bundle.defaults import INIT_POINT
+from pyswarm.agent_runtime.bundle.defaults import INIT_PATH
 from pyswarm.agent_runtime.components import INIT_PROGRAM
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -35,7 +35,7 @@ async def test_orphans_are_reaped(box: RuntimeHost) -> None:
     async for record in box.stub.ReadLogs(pb.ReadLogsRequest(id="box", tail=-1, follow=True)):
         orphan = int(record.data)
         break
-    assert await execute(box, "tr '\\0' ' ' < /proc/1/cmdline") == f"{INIT_POINT} -- sh -c {ORPHAN}"
+    assert await execute(box, "tr '\\0' ' ' < /proc/1/cmdline") == f"{INIT_PATH} -- sh -c {ORPHAN}"
     # An unreaped zombie would stay there.
     assert await execute(box, f"kill {orphan}; while [ -e /proc/{orphan} ]; do :; done; echo gone") == "gone"
 
@@ -97,7 +97,7 @@ async def test_init_is_read_only_and_leaves_nothing_in_the_writable_layer(box: R
     before = INIT_PROGRAM.read_bytes(), os.stat(INIT_PROGRAM).st_mode
     script = "".join(
         f"{command} 2>&1 | grep -oE 'Read-only file system|Text file busy';"
-        for path in (INIT_POINT, "/proc/1/exe")
+        for path in (INIT_PATH, "/proc/1/exe")
         for command in (f"(: >> {path})", f"(: > {path})", f"chmod 777 {path}", f"chown 7 {path}", f"touch {path}")
     )
     code, refusals = await box.run("box", "sh", "-c", script, init=True)
@@ -107,4 +107,4 @@ async def test_init_is_read_only_and_leaves_nothing_in_the_writable_layer(box: R
     await box.start("box", "true", init=True)
     await box.wait("box")
     upper = box.paths.runtime / "containers/box/upper"
-    assert [path for path in upper.rglob("*") if path.name == os.path.basename(INIT_POINT)] == []
+    assert [path for path in upper.rglob("*") if path.name == os.path.basename(INIT_PATH)] == []

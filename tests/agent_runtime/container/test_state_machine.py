@@ -60,7 +60,7 @@ def after(*facts: StateChange) -> ContainerRecord:
 
 IN_PHASE = {
     Phase.CREATED: NEW,
-    Phase.GONE_EARLY: after(EXITED),
+    Phase.EXITED_EARLY: after(EXITED),
     Phase.RUNNING: after(STARTED),
     Phase.PAUSED: after(STARTED, Paused()),
     Phase.ENDING: after(STARTED, EXITED),
@@ -148,7 +148,7 @@ def test_every_transition_leads_to_its_declared_phase(phase: Phase, kind: type[S
 def test_the_action_for_each_request(requested: Request, answers: str) -> None:
     phases = (Phase.CREATED, Phase.RUNNING, Phase.PAUSED, Phase.ENDING, Phase.STOPPED)
     assert [answer(IN_PHASE[phase], requested) for phase in phases] == answers.split()
-    assert answer(IN_PHASE[Phase.GONE_EARLY], requested) == answers.split()[0]
+    assert answer(IN_PHASE[Phase.EXITED_EARLY], requested) == answers.split()[0]
 
 
 def answer(record: ContainerRecord, requested: Request) -> str:

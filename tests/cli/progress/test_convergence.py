@@ -167,7 +167,7 @@ def test_earlier_failures_and_those_of_an_older_version_do_not_count() -> None:
     old = failed(1, 3, spec_version=1)
     assert evaluate_at(web, *old, desired=1).progress.outcome is Convergence.WORKING
     before = failed(1, 3, service=web)
-    goal = Goal("web", "web", dead_before=frozenset(task.id for task in before))
+    goal = Goal("web", "web", previously_ended_ids=frozenset(task.id for task in before))
     assert evaluate_at(web, *before, desired=1, goal=goal).progress.outcome is Convergence.WORKING
 
 
@@ -175,7 +175,7 @@ def test_failures_before_the_request_are_not_reported() -> None:
     web = a_service("web", replicas=1, spec_version=2)
     old = [replace(t, status=replace(t.status, err="no such image")) for t in failed(1, 1, spec_version=1)]
     new = a_task("new", service=web, slot=1, state=TaskState.STARTING)
-    goal = Goal("web", "web", dead_before=frozenset(t.id for t in old))
+    goal = Goal("web", "web", previously_ended_ids=frozenset(t.id for t in old))
     assert [slot.error for slot in evaluate_at(web, *old, new, desired=1, goal=goal).progress.slots] == [""]
     assert [slot.error for slot in evaluate_at(web, *old, new, desired=1).progress.slots] == ["no such image"]
 

@@ -6,7 +6,7 @@ from pyswarm.common.dockerfile.budget import Budget
 from pyswarm.common.dockerfile.flags import changed_mode
 from pyswarm.common.dockerfile.image_config import changed_config
 from pyswarm.common.dockerfile.location import InvalidDockerfile, SourceLocation
-from pyswarm.common.dockerfile.patterns import ignore_patterns, is_reached, walk
+from pyswarm.common.dockerfile.patterns import ignore_patterns, matches_at_or_below, walk
 from pyswarm.common.dockerfile.words import expand
 from pyswarm.proto.errors import InvalidArgument
 
@@ -63,7 +63,12 @@ def test_a_tree_is_walked_without_what_is_ignored(ignored: str, only: list[str],
 
 
 def test_a_link_counts_on_the_way_to_a_source_and_not_inside_of_one() -> None:
-    assert [is_reached([path], ["d/l/x", "d"]) for path in ("d", "d/l", "d/other", "e")] == [True, True, False, False]
+    assert [matches_at_or_below([path], ["d/l/x", "d"]) for path in ("d", "d/l", "d/other", "e")] == [
+        True,
+        True,
+        False,
+        False,
+    ]
 
 
 def test_modes_are_changed_as_chmod_does() -> None:

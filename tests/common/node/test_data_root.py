@@ -8,7 +8,7 @@ import pytest
 from pyswarm.common.node import settings_file
 from pyswarm.common.node.data_root import prepare_data_root
 from pyswarm.common.node.resource_probes import sample_disks
-from pyswarm.common.node.settings_file import check_settings, load_startup_settings, settings_in_force
+from pyswarm.common.node.settings_file import check_settings, effective_settings, load_startup_settings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import NodePaths
 
@@ -48,7 +48,7 @@ def test_a_node_without_data_changes_its_data_root_and_back(paths: NodePaths, tm
         assert disk.stat().st_mode & 0o777 == 0o700
     start(paths)
     assert paths.data_root == paths.runtime
-    assert settings_in_force(paths).warnings == ()
+    assert effective_settings(paths).warnings == ()
 
 
 @pytest.mark.parametrize(("old", "new"), [("", "b"), ("a", "b"), ("a", "")])
@@ -60,14 +60,14 @@ def test_data_stays_in_use_until_it_is_moved(paths: NodePaths, tmp_path: Path, o
     start(paths, new and target)
     assert (paths.data_root, (paths.volumes / "db").is_dir()) == (source, True)
     assert f"mv -T {source} {target}" in error_of(paths)
-    assert "would hide" in settings_in_force(paths).warnings[0]
+    assert "would hide" in effective_settings(paths).warnings[0]
 
     if not new:
         target.unlink()
     source.rename(target)
     start(paths, new and target)
     assert (paths.data_root, (paths.volumes / "db").is_dir()) == (target, True)
-    assert settings_in_force(paths).warnings == ()
+    assert effective_settings(paths).warnings == ()
 
 
 def test_data_stored_after_the_setting_was_saved_is_not_hidden(paths: NodePaths, tmp_path: Path) -> None:
@@ -122,7 +122,7 @@ def test_an_administrators_link_is_left_alone(paths: NodePaths, tmp_path: Path) 
     for setting in ("", tmp_path / "own"):
         start(paths, setting)
         assert (paths.volumes / "db").is_dir()
-        assert settings_in_force(paths).warnings == ()
+        assert effective_settings(paths).warnings == ()
 
 
 def test_disk_conditions_name_the_data_root(paths: NodePaths, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

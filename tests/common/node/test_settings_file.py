@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.common.node.settings_file import check_settings, load_startup_settings, settings_in_force
+from pyswarm.common.node.settings_file import check_settings, effective_settings, load_startup_settings
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.paths import NodePaths
 
@@ -42,14 +42,14 @@ def test_a_node_keeps_its_last_valid_settings_while_the_file_is_invalid(
         paths.config_file.write_text(mistaken)
         assert labels(paths) == {"disk": "ssd"}
         assert "invalid config.toml" in capfd.readouterr().err
-        in_force = settings_in_force(paths)
+        in_force = effective_settings(paths)
         assert in_force.settings["labels"] == ["disk=ssd"]
         assert str(paths.config_file) in in_force.warnings[0]
         assert "keeps the settings" in in_force.warnings[-1]
     paths.config_file.write_text('labels = ["disk=hdd"]')
-    assert "restart pyswarmd" in settings_in_force(paths).warnings[0]
+    assert "restart pyswarmd" in effective_settings(paths).warnings[0]
     assert labels(paths) == {"disk": "hdd"}
-    assert settings_in_force(paths).warnings == ()
+    assert effective_settings(paths).warnings == ()
 
 
 def test_a_key_that_the_first_release_ignored_does_not_stop_a_node_that_is_upgraded(

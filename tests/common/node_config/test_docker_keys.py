@@ -25,7 +25,7 @@ def test_the_values_of_daemon_json_are_accepted_and_normalized():
     config = read_text("\n".join(f"{name} = {as_toml(value)}" for name, value in DAEMON_JSON.items()).encode())
     assert config == validate_config_values(DAEMON_JSON)
     settings = config.settings
-    assert config.mistakes == ()
+    assert config.errors == ()
     assert settings.registry_mirrors == ("https://mirror.lab:5000/", "http://10.0.0.9/hub/")
     assert (settings.log_driver, settings.log_opts) == ("local", (("max-size", "10m"),))
     assert settings.data_root == "/mnt/data"
@@ -60,11 +60,11 @@ def test_the_values_of_daemon_json_are_accepted_and_normalized():
 )
 def test_an_invalid_value_is_reported_with_its_correction(text: str, message: str):
     config = read_text(text.encode())
-    (mistake,) = config.mistakes
+    (mistake,) = config.errors
     assert message in mistake
     assert "hunter2" not in mistake
     assert config.settings == DEFAULT_SETTINGS
 
 
 def test_the_reference_names_every_log_driver():
-    assert KEYS["log-driver"].about.allowed == f"one of {', '.join(LOG_DRIVERS)}"
+    assert KEYS["log-driver"].info.allowed == f"one of {', '.join(LOG_DRIVERS)}"

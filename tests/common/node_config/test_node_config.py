@@ -80,7 +80,7 @@ election-seconds = [3, 6.0]
 def test_every_setting_is_read():
     reading = read_text(EVERY_SETTING.encode())
     settings = reading.settings
-    assert reading.mistakes == ()
+    assert reading.errors == ()
     assert settings.insecure_registries == ("10.77.0.0/24", "registry.lab:5000")
     assert (settings.cgroup_parent, settings.log_level) == ("machines/pyswarm", "debug")
     assert settings.labels == (("disk", "ssd"), ("edge", ""))
@@ -143,14 +143,14 @@ def test_how_an_editor_saves_the_file_does_not_matter(saved: bytes):
 )
 def test_an_error_names_the_valid_values(text: str, message: str):
     reading = read_text(text.encode())
-    (mistake,) = reading.mistakes
+    (mistake,) = reading.errors
     assert mistake.startswith(message)
     assert reading.settings == DEFAULT_SETTINGS
 
 
 def test_all_errors_are_reported_at_once_and_the_rest_is_read():
     reading = read_text(b'a = 1\nlog-level = "error"\nlabels = 5\n')
-    assert len(reading.mistakes) == 2
+    assert len(reading.errors) == 2
     assert reading.settings.log_level == "error"
 
 
@@ -174,27 +174,27 @@ def test_no_value_ends_in_a_traceback(written: dict[str, object]):
     assert validate_config_values(reading.raw_values) == ParsedConfig(reading.settings, reading.raw_values), (
         "what is taken has no mistake"
     )
-    assert len(reading.mistakes) + len(reading.raw_values) >= len(written)
+    assert len(reading.errors) + len(reading.raw_values) >= len(written)
 
 
 def test_every_example_in_the_documentation_is_valid():
     pages = [page.read_text() for page in [*DOCS.rglob("*.md"), DOCS.parent / "README.md"]]
     examples = [text for page in pages for text in re.findall(r"```toml\n(.*?)```", page, re.S)]
     assert len(examples) > 1
-    assert [mistake for text in examples for mistake in read_text(text.encode()).mistakes] == []
+    assert [mistake for text in examples for mistake in read_text(text.encode()).errors] == []
 
 
 def test_the_config_reference_lists_each_setting_with_its_default_and_allowed_values():
     rows = [line for line in (DOCS / "reference/config.md").read_text().splitlines() if line.startswith("| `")]
     assert rows == [
-        f"| `{name}` | `{as_toml(key.about.default)}` | {key.about.meaning} | {key.about.allowed} |"
+        f"| `{name}` | `{as_toml(key.info.default)}` | {key.info.meaning} | {key.info.allowed} |"
         for name, key in KEYS.items()
     ]
 
 
 def test_a_lab_hosts_settings_are_valid():
     host = HostPlan("m1", "10.77.1.1", True)
-    assert read_text(config_toml(LabPlan("lab", (host,)), host).encode()).mistakes == ()
+    assert read_text(config_toml(LabPlan("lab", (host,)), host).encode()).errors == ()
 
 
 def test_the_effective_settings_can_be_copied_into_the_file():

@@ -86,11 +86,11 @@ async def test_the_caller_is_identified_by_its_certificate(world: World):
 
 
 async def test_call_cost_does_not_depend_on_the_number_of_methods(world: World, monkeypatch: pytest.MonkeyPatch):
-    waited_for: list[int] = []
+    timed_out_phase: list[int] = []
     wait = asyncio.wait
 
     async def counting(tasks: Collection[Any], **how: Any) -> Any:
-        waited_for.append(len(tasks))
+        timed_out_phase.append(len(tasks))
         return await wait(tasks, **how)
 
     async with connect(world.address, world.certificates("m2", Role.MANAGER)) as channel:
@@ -98,8 +98,8 @@ async def test_call_cost_does_not_depend_on_the_number_of_methods(world: World, 
         monkeypatch.setattr(asyncio, "wait", counting)
         await info(channel)
         await info(channel)
-    assert waited_for, "the server waits for its calls in another way than this test knows"
-    assert set(waited_for) == {1}
+    assert timed_out_phase, "the server waits for its calls in another way than this test knows"
+    assert set(timed_out_phase) == {1}
 
 
 async def test_a_workers_certificate_cannot_call_manager_methods(world: World, caplog: pytest.LogCaptureFixture):

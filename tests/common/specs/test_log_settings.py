@@ -19,7 +19,7 @@ from pyswarm.proto.model.spec import LogDriver
 
 MIB = 1024 * 1024
 
-cached = partial(LogSettings, largest_file_bytes=20 * MIB, most_files=5, packs_full_files=True)
+cached = partial(LogSettings, max_file_bytes=20 * MIB, max_files=5, compresses_rotated_files=True)
 """The settings of a driver that forwards logs, with Docker's default cache."""
 
 
@@ -29,14 +29,14 @@ cached = partial(LogSettings, largest_file_bytes=20 * MIB, most_files=5, packs_f
         pytest.param("", {}, LogSettings(), id="the default is json-file, limited"),
         pytest.param(
             "json-file", {"max-size": "10k", "max-file": "2"},
-            LogSettings(largest_file_bytes=10_000, most_files=2, line_overhead_bytes=70),
+            LogSettings(max_file_bytes=10_000, max_files=2, line_overhead_bytes=70),
             id="rotation by size and count",
         ),
-        pytest.param("json-file", {"max-size": "-1"}, LogSettings(largest_file_bytes=0), id="no limit"),
-        pytest.param("json-file", {"compress": "true"}, LogSettings(packs_full_files=True), id="compressed"),
+        pytest.param("json-file", {"max-size": "-1"}, LogSettings(max_file_bytes=0), id="no limit"),
+        pytest.param("json-file", {"compress": "true"}, LogSettings(compresses_rotated_files=True), id="compressed"),
         pytest.param(
             "local", {},
-            LogSettings(driver="local", largest_file_bytes=20 * MIB, most_files=5, packs_full_files=True),
+            LogSettings(driver="local", max_file_bytes=20 * MIB, max_files=5, compresses_rotated_files=True),
             id="local has Docker's limits, and is compressed",
         ),
         pytest.param(
@@ -69,7 +69,7 @@ cached = partial(LogSettings, largest_file_bytes=20 * MIB, most_files=5, packs_f
             "fluentd", {"fluentd-address": "logs:1", "fluentd-async": "true", "fluentd-buffer-limit": "2m"},
             cached(
                 driver="fluentd", address=LogAddress("tcp", host="logs", port=1), is_blocking=False,
-                buffer_bytes=2 * MIB, may_be_absent=True,
+                buffer_bytes=2 * MIB, connects_async=True,
             ),
             id="a fluentd that may come later",
         ),
@@ -176,7 +176,7 @@ def test_a_request_may_leave_the_driver_and_required_options_to_the_node(wanted:
 def test_the_cache_has_its_own_options() -> None:
     options = {"cache-max-size": "1m", "cache-max-file": "2", "cache-compress": "0"}
     assert log_settings(LogDriver("journald", options)) == LogSettings(
-        driver="journald", largest_file_bytes=1_000_000, most_files=2, line_overhead_bytes=27
+        driver="journald", max_file_bytes=1_000_000, max_files=2, line_overhead_bytes=27
     )
     readable = [log_settings(LogDriver(name, {"cache-disabled": "true"})).is_readable for name in ("journald", "local")]
     assert readable == [False, True]

@@ -20,7 +20,7 @@ from lib.aws.template import REGION
 from lib.cloud.simulator import World
 from lib.examples import examples
 
-from pyswarm.common.aws_signing import Credentials, signed
+from pyswarm.common.aws_signing import Credentials, sign_request
 from pyswarm.deploy.aws.node import connect
 from pyswarm.deploy.aws.node.calls import endpoint_of, parse_response
 from pyswarm.deploy.aws.node.metadata import Metadata
@@ -60,7 +60,9 @@ def server(tree: dict[str, str]) -> Iterator[MetadataServer]:
 )
 def test_a_signature_is_the_one_that_botocore_makes(url: str, text: str, body: bytes, now: int) -> None:
     headers = {"X-Amz-Target": text, "Content-Type": "a;  b"}
-    ours = signed(url, headers, body, by=Credentials("ID", f"s{text}", "t/=="), region=REGION, service="ssm", now=now)
+    ours = sign_request(
+        url, headers, body, credentials=Credentials("ID", f"s{text}", "t/=="), region=REGION, service="ssm", now=now
+    )
     request = AWSRequest("POST", url, headers, body)
     request.context["timestamp"] = datetime.fromtimestamp(now, UTC).strftime("%Y%m%dT%H%M%SZ")
     signer = SigV4Auth(BotoCredentials("ID", f"s{text}", "t/=="), "ssm", REGION)
@@ -171,7 +173,7 @@ async def test_machines_elect_survive_a_dead_winner_and_leave_using_exactly_thei
         steps = await asyncio.gather(*(each.advance() for each in machines))
         for machine, step in zip(machines, steps, strict=True):
             if isinstance(step, joining.NoAction):
-                await machine.maintain_board()
+                await machine.maintain_shared_store()
         if all(isinstance(step, joining.NoAction) for step in steps):
             break
     (cluster,) = {host.cluster for host in hosts}

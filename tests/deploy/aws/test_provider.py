@@ -193,15 +193,15 @@ def test_invalid_input_is_rejected_before_anything_is_created(aws: AwsMock, depl
 def test_unreadable_data_is_a_warning_or_unknown_and_never_guessed(aws: AwsMock, deployment: Deployment) -> None:
     provider, desired = deployment.provider(admin_from="198.51.100.9", spot="true"), deployment.desired_state()
     price = provider.price(desired)
-    assert [(each.count, each.dollars_an_hour) for each in price.items if "spot" not in each.what] == [
+    assert [(each.count, each.dollars_per_hour) for each in price.items if "spot" not in each.what] == [
         (3, 0.04), (5 * 30 + 3 * 10, pytest.approx(0.0001)), (5, 0.005),
     ]  # fmt: skip
-    assert price.items[1].dollars_an_hour is not None
+    assert price.items[1].dollars_per_hour is not None
 
     closed = ("pricing", "servicequotas")
     aws.intercept = lambda call: call.error("AccessDeniedException", "no") if call.service in closed else None
     price = provider.price(desired)
-    assert [each.dollars_an_hour is None for each in price.items] == [True, False, True, True]
+    assert [each.dollars_per_hour is None for each in price.items] == [True, False, True, True]
     assert "pricing:GetProducts" in price.note
     quotas, address = provider.check(desired)
     assert "quotas are unknown" in quotas
@@ -233,7 +233,7 @@ def test_a_load_balancer_is_added_keeps_its_address_and_is_deleted(aws: AwsMock,
     aws.quotas = {"L-69A177A2": 0}
     with pytest.raises(DeployError, match="0 Network Load Balancers are allowed"):
         provider.check(desired)
-    assert [(each.count, each.dollars_an_hour) for each in provider.price(desired).items[-2:]] == [
+    assert [(each.count, each.dollars_per_hour) for each in provider.price(desired).items[-2:]] == [
         (1, 0.025),
         (3, 0.005),
     ]

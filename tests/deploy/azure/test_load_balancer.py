@@ -78,4 +78,4 @@ def test_more_ports_than_azure_forwards_are_refused(admin: Administrator) -> Non
 
 def test_the_price_has_the_address_the_load_balancer_and_ports_beyond_five(admin: Administrator) -> None:
     items = admin.provider(**{**BALANCED, "publish": "80-86"}).price(DESIRED).items
-    assert [(each.count, each.dollars_an_hour) for each in items[-3:]] == [(6, 0.005), (1, 0.025), (2, 0.01)]
+    assert [(each.count, each.dollars_per_hour) for each in items[-3:]] == [(6, 0.005), (1, 0.025), (2, 0.01)]

@@ -94,7 +94,7 @@ async def test_the_templates_roles_are_enough_to_form_one_cluster(nodes: Nodes, 
         for machine in machines:
             with suppress(PermissionDenied):
                 if isinstance(await machine.advance(), NoAction):
-                    await machine.maintain_board()
+                    await machine.maintain_shared_store()
         if all(host.disk.state.was_member for host in world.hosts):
             break
     assert world.hosts[0].cluster.members == {host: host.role for host in world.hosts}

@@ -298,7 +298,7 @@ def test_overlapping_ports_and_networks_are_joined_since_azure_refuses_them(
 
 def test_prices_are_those_of_linux_by_the_hour_and_unknown_where_the_list_has_none(admin: Administrator) -> None:
     def priced(**given: str) -> list[tuple[float, float | None]]:
-        return [(each.count, each.dollars_an_hour) for each in admin.provider(**given).price(DESIRED).items]
+        return [(each.count, each.dollars_per_hour) for each in admin.provider(**given).price(DESIRED).items]
 
     assert priced(spot="true") == [(3, 0.1), (2, 0.02), (5, pytest.approx(0.02)), (3, pytest.approx(0.01)), (5, 0.005)]
     assert priced(worker_size="Standard_D4s_v5", disk_size="65")[1:3] == [(2, None), (5, None)]
@@ -307,6 +307,6 @@ def test_prices_are_those_of_linux_by_the_hour_and_unknown_where_the_list_has_no
 def test_no_price_is_made_up_when_the_list_does_not_answer(azure: FakeAzure, admin: Administrator) -> None:
     azure.interfere = lambda _: Reply(503)
     price = admin.provider().price(DESIRED)
-    assert {each.dollars_an_hour for each in price.items} == {None}
+    assert {each.dollars_per_hour for each in price.items} == {None}
     assert price.note.startswith("No prices: cannot read prices: HTTP 503")
     assert not any("Authorization" in each.headers for each in azure.requests)

@@ -75,8 +75,10 @@ def test_no_request_causes_an_internal_error(begin: bytes, path: bytes, headers:
 @example("*")
 def test_a_client_is_redirected_at_most_once(target: str) -> None:
     with suppress(InvalidArgument):
-        moved_to = read_target(target, (1, 44)).moved_to
-        assert not moved_to or (not moved_to.startswith("//") and not read_target(moved_to, (1, 44)).moved_to)
+        redirect_to = read_target(target, (1, 44)).redirect_to
+        assert not redirect_to or (
+            not redirect_to.startswith("//") and not read_target(redirect_to, (1, 44)).redirect_to
+        )
 
 
 def masked(opcode: int, data: bytes, mask: bytes = b"\x01\x02\x03\x04") -> bytes:

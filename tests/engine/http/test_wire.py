@@ -254,7 +254,7 @@ async def test_an_idle_client_gets_a_timeout_response(
 
 
 @pytest.mark.parametrize(
-    ("gone", "pieces", "all_made"), [("CANCEL", 0, True), ("NOTICE", 5000, False), ("FINISH", 500, True)]
+    ("gone", "pieces", "all_made"), [("CANCEL", 0, True), ("END_AT_NEXT_WRITE", 5000, False), ("FINISH", 500, True)]
 )
 async def test_a_disconnect_cancels_only_work_for_that_client(
     connect: Connect, gone: str, pieces: int, all_made: bool

@@ -119,7 +119,7 @@ class Host:
     async def _once(self) -> None:
         with suppress(SwarmError):
             if isinstance(await self.machine.advance(), NoAction):
-                await self.machine.maintain_board()
+                await self.machine.maintain_shared_store()
 
     async def _maybe_fail(self) -> None:
         await _turn()

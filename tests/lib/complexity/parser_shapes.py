@@ -365,7 +365,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/template/engine.py:heading": lambda text: engine.heading(text, str.upper),
     "common/template/actions.py:actions_in": lambda text: [*actions.actions_in(text)],
     "common/template/expression.py:expression": expression.expression,
-    "common/values/units.py:whole_number": lambda text: units.whole_number(text, most=9),
+    "common/values/units.py:whole_number": lambda text: units.whole_number(text, maximum=9),
     "common/values/units.py:parse_duration": units.parse_duration,
     "common/values/units.py:parse_bytes": units.parse_bytes,
     "common/values/units.py:parse_nano_cpus": units.parse_nano_cpus,

@@ -17,7 +17,7 @@ from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
-from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.secrets.files import SecretFiles
 from pyswarm.worker.volumes.kept import KeptVolumes
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
@@ -71,7 +71,7 @@ async def running_agent(directory: Path, runtime: FakeRuntime | None = None, **o
         await asyncio.gather(running, return_exceptions=True)
 
 
-def assigned(task_id: str, desired: TaskState = TaskState.RUNNING, **container: Any) -> Accepted:
+def assigned(task_id: str, desired: TaskState = TaskState.RUNNING, **container: Any) -> AcceptedTask:
     task = a_task(task_id, service=WEB, node="n1", state=TaskState.ASSIGNED)
     spec = replace(WEB.spec.task_template, container_spec=ContainerSpec(image="web:1", **container))
-    return Accepted(task=replace(task, desired_state=desired), spec=spec, status=task.status)
+    return AcceptedTask(task=replace(task, desired_state=desired), spec=spec, status=task.status)

@@ -17,7 +17,7 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.spec import Companion, ContainerSpec, TaskSpec
 from pyswarm.proto.model.states import CompanionKind, TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.steps import is_alive
 from pyswarm.worker.runtime.port import ExecResult
 
@@ -31,7 +31,9 @@ def sidecar(name: str, *, blocks_start: bool = False, **container: Any) -> Compa
     return Companion(name, CompanionKind.SIDECAR, spec, blocks_start=blocks_start)
 
 
-def task_with(*companions: Companion, id: str = "t1", desired: TaskState = TaskState.RUNNING, **main: Any) -> Accepted:
+def task_with(
+    *companions: Companion, id: str = "t1", desired: TaskState = TaskState.RUNNING, **main: Any
+) -> AcceptedTask:
     task = assigned(id, desired, **main)
     return replace(task, spec=replace(task.spec, companions=companions), service_name="web")
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.worker.network.container_links import NetworkRequest, Ports
-from pyswarm.worker.network.port import Joined
+from pyswarm.worker.network.port import JoinedNetwork
 from pyswarm.worker.network.socket_tables import has_connection, has_listener
 from pyswarm.worker.network.updates import NetworkUpdate
 
@@ -41,12 +41,12 @@ class FakeNetwork:
     def take(self, update: NetworkUpdate) -> None:
         self.updates.append(update)
 
-    async def in_force(self) -> None:
+    async def wait_until_applied(self) -> None:
         await self.is_in_force.wait()
 
-    async def join(self, request: NetworkRequest) -> Joined:
+    async def join(self, request: NetworkRequest) -> JoinedNetwork:
         self.attached.add(request.id)
-        return Joined(f"/run/netns/{request.id}", "172.30.0.2", "172.30.0.1", has_names=bool(request.addresses))
+        return JoinedNetwork(f"/run/netns/{request.id}", "172.30.0.2", "172.30.0.1", has_names=bool(request.addresses))
 
     def default_address(self, task_id: str) -> str:
         return "172.30.0.2" if task_id in self.attached else ""

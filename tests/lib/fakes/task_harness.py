@@ -17,7 +17,7 @@ from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.controller import TaskController
 from pyswarm.worker.agent.tasks.images import Images
-from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.agent.tasks.resources import TaskResource, resource_kinds
 from pyswarm.worker.secrets.files import SecretFiles
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
@@ -35,7 +35,7 @@ class TaskHarness:
         self.reports: list[TaskStatus] = []
         self._reported = asyncio.Condition()
         task = a_task("t1", service=WEB, node="n1", state=TaskState.ASSIGNED)
-        self.accepted = Accepted(task=task, spec=WEB.spec.task_template, status=task.status)
+        self.accepted = AcceptedTask(task=task, spec=WEB.spec.task_template, status=task.status)
         self.controller = self.make()
         self.running: asyncio.Task[None] | None = None
 

@@ -20,7 +20,7 @@ REMOVED_FIXES = {
     # A task whose `local` volume has vanished starts with an empty one.
     "lost-volumes": (("manager/dispatcher/required_volumes.py", "in _homes_on(snapshot, node) if", "in () if"),),
     # The advice after a lost node leaves out the copy of the last move.
-    "newest-copy": (("manager/volumes/data_sources.py", ", *_copies(snapshot, volume)]", "]"),),
+    "newest-copy": (("manager/volumes/data_sources.py", ", *_copy_sources(snapshot, volume)]", "]"),),
 }
 """By name: the files to change, each with a text and its replacement."""
 

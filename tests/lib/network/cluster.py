@@ -70,7 +70,7 @@ class ClusterNode:
 
     async def take(self, update: NetworkUpdate) -> None:
         self.networks.take(update)
-        await self.networks.in_force()
+        await self.networks.wait_until_applied()
 
     @contextmanager
     def running(self) -> Iterator[None]:

@@ -18,7 +18,7 @@ from lib.network.machine import Machine, await_local_address
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Peer, Share
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.host_network import PLAIN, Joining, NodeNetwork, Ports
+from pyswarm.worker.network.host_network import DEFAULT_OPTIONS, AttachOptions, NodeNetwork, Ports
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 
@@ -158,7 +158,7 @@ class Node:
     def do(self, step: Coroutine[Any, Any, T]) -> T:
         return self.machine.run(lambda: asyncio.run(step))
 
-    def run_task(self, name: str, ports: Ports = (), joining: Joining = PLAIN) -> Program:
+    def run_task(self, name: str, ports: Ports = (), joining: AttachOptions = DEFAULT_OPTIONS) -> Program:
         self.programs[name] = Program(name, self.do(self.network.attach(name, joining)).namespace)
         self.publish(name, ports)
         return self.programs[name]

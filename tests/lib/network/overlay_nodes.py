@@ -27,9 +27,9 @@ from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
+from pyswarm.worker.network.overlay.layout import ENCRYPTION_DEVICE
 from pyswarm.worker.network.overlay.overlay import Overlay
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink import EXISTS, LOOPBACK_INDEX, NOT_FOUND, RtnetlinkSocket
 from pyswarm.worker.network.tunnel_addressing import tunnel_address
 from pyswarm.worker.network.views import Delta, NetworkUpdate, Views, apply_updates
 
@@ -95,7 +95,7 @@ class PlainCable:
         self._switch = switch
 
     def converge(self, *, namespace: Path, place: LocalNodeInfo, peers: Collection[Peer], mtu: int) -> list[str]:
-        self._switch.join(namespace, ENCRYPTING_DEVICE, place.number, {tunnel_address(place.number): 8}, mtu=mtu)
+        self._switch.join(namespace, ENCRYPTION_DEVICE, place.number, {tunnel_address(place.number): 8}, mtu=mtu)
         self.peers = {peer.number for peer in peers}
         return []
 
@@ -106,7 +106,7 @@ class PlainCable:
     def remove(self, namespace: Path, /) -> None:
         self.peers = set()
         with namespaces.within(namespace, RtnetlinkSocket) as connection:
-            connection.execute([rtnetlink.del_link(ENCRYPTING_DEVICE)], accept=GONE)
+            connection.execute([rtnetlink.del_link(ENCRYPTION_DEVICE)], accept=NOT_FOUND)
 
     def close(self) -> None:
         self.peers = set()

@@ -131,7 +131,7 @@ class RoutedNode:
 
     def bridge_address(self, name: str, *, ipv6: bool = False) -> str:
         """Return the address of a container's link with the default route, on whichever bridge."""
-        address = port_target_of(self.networks.standalone.present[container_id(name)], IPV6 if ipv6 else IPV4)
+        address = port_target_of(self.networks.standalone.by_id[container_id(name)], IPV6 if ipv6 else IPV4)
         assert address, f"{name} has no such address"
         return address
 

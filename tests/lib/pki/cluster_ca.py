@@ -12,7 +12,7 @@ from pyswarm.common.pki.join_token import root_digest
 from pyswarm.manager.ca.issue import sign_locally
 from pyswarm.manager.ca.profile import node_profile
 from pyswarm.manager.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
-from pyswarm.manager.ca.tokens import first_tokens
+from pyswarm.manager.ca.tokens import make_join_tokens
 from pyswarm.proto.model.objects import RootCA
 from pyswarm.proto.model.states import Role
 
@@ -29,7 +29,7 @@ class ClusterCA:
             certificate_pem=pem,
             key_pem=key_to_pem(key),
             digest=root_digest(pem),
-            join_tokens=first_tokens(pem, worker_secret=b"w" * 16, manager_secret=b"m" * 16),
+            join_tokens=make_join_tokens(pem, worker_secret=b"w" * 16, manager_secret=b"m" * 16),
         )
 
     def sign(

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.rpc.tls import Certificates
-from pyswarm.manager.ca.tokens import first_tokens
+from pyswarm.manager.ca.tokens import make_join_tokens
 from pyswarm.proto.model.objects import RootCA, RootRotation
 from pyswarm.proto.model.states import Role, RotationPhase
 
@@ -29,5 +29,5 @@ class TwoRoots:
 
 def _rotating(signing: RootCA, phase: RotationPhase, other: RootCA) -> RootCA:
     root_ca = replace(signing, rotation=RootRotation(phase=phase, certificate_pem=other.certificate_pem))
-    tokens = first_tokens(root_ca.bundle_pem, worker_secret=b"w" * 16, manager_secret=b"m" * 16)
+    tokens = make_join_tokens(root_ca.bundle_pem, worker_secret=b"w" * 16, manager_secret=b"m" * 16)
     return replace(root_ca, digest=root_digest(root_ca.bundle_pem), join_tokens=tokens)

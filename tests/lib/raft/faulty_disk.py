@@ -30,7 +30,7 @@ class FaultyDisk(RealDisk):
         self.held_reads = 0
 
     @property
-    def has_system_descriptors(self) -> bool:  # type: ignore[override]
+    def has_real_descriptors(self) -> bool:  # type: ignore[override]
         """True only while no fault is set: only this class can delay a sync or fail it."""
         return self._may_sync.is_set() and not self._errno
 

@@ -16,7 +16,7 @@ from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.dispatcher.assignments import AssignmentUpdate
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 
 PREPARE_SECONDS = (0.02, 0.2)
 START_SECONDS = (0.05, 0.3)
@@ -64,7 +64,7 @@ class SimulatedTasks:
         """There are no containers."""
 
     def take(self, assignments: AssignmentUpdate) -> None:
-        assert not assignments.unread
+        assert not assignments.parse_errors
         if assignments.is_complete:
             for task_id in set(self._held) - {a.task.id for a in assignments.tasks}:
                 self.forget(task_id)
@@ -74,7 +74,7 @@ class SimulatedTasks:
             if kind == "task":
                 self.forget(id)
 
-    def assign(self, assignment: Accepted) -> None:
+    def assign(self, assignment: AcceptedTask) -> None:
         task = assignment.task
         held = self._held.get(task.id)
         if held is not None:

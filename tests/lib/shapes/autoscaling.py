@@ -7,7 +7,7 @@ from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.autoscale import decide_scale
-from pyswarm.manager.orchestrator.replica_count import scale_changes, with_count_kept
+from pyswarm.manager.orchestrator.replica_count import scale_changes, with_current_count
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.usage.port import MeanUsage
 from pyswarm.proto.model.objects import Scale, Service
@@ -32,4 +32,6 @@ def _(size: int) -> Work:
 @shape(scale_changes, "a rollback ends autoscaling")
 def _(size: int) -> Work:
     snapshot, service = _autoscaled(size)
-    return lambda: scale_changes(snapshot, replace(service, spec=with_count_kept(snapshot, service, a_service().spec)))
+    return lambda: scale_changes(
+        snapshot, replace(service, spec=with_current_count(snapshot, service, a_service().spec))
+    )

@@ -9,7 +9,7 @@ from lib.network.expected_views import ALL_KINDS, a_peer_node, a_service_on, an_
 from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.networks.data_paths import knows_networks
+from pyswarm.manager.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.dispatcher.networks.node_numbers import NodeNumbers
 from pyswarm.manager.dispatcher.networks.release import Releases
@@ -119,7 +119,9 @@ def _(size: int) -> Work:
 
     def give() -> object:
         numbers = NodeNumbers(snapshot)
-        return [numbers.number_for(snapshot, f"new{number}") for number in range(size) if knows_networks(snapshot)]
+        return [
+            numbers.number_for(snapshot, f"new{number}") for number in range(size) if can_store_network_fields(snapshot)
+        ]
 
     return give
 

@@ -330,7 +330,7 @@ def _(size: int) -> Work:
     snapshot = Snapshot.of(
         cluster, *snapshot.nodes(), *snapshot.services(), *snapshot.tasks_of_node("n000000"), version=1
     )
-    return partial(remove_if_dead, snapshot, "n000000", voters=(), heard_since=0.0, now=NOW + 60)
+    return partial(remove_if_dead, snapshot, "n000000", voters=(), leader_since=0.0, now=NOW + 60)
 
 
 @shape(keep_only_manager, "of many nodes")

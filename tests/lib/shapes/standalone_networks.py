@@ -7,7 +7,7 @@ from lib.shapes.parts import Work, shape
 
 from pyswarm.proto.model.network_views import NetworkSettings, Share
 from pyswarm.proto.model.standalone import PortBinding
-from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment, join_update, shadowing
+from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment, join_update, shadowed_port_problems
 from pyswarm.worker.network.views import Views, apply_updates
 from pyswarm.worker.standalone.networks.ports import ANY, FREE_PORTS, PortChooser
 
@@ -31,8 +31,8 @@ def _(size: int) -> Work:
     return lambda: apply_updates(Views(), [join_update(present, Views())])
 
 
-@shape(shadowing, "many containers with ports that services publish too")
+@shape(shadowed_port_problems, "many containers with ports that services publish too")
 def _(size: int) -> Work:
     present = [Sandbox(f"{n:064x}", f"c{n}", ports=(PortBinding("tcp", 80, ANY, 1 + n),)) for n in range(size)]
     shares = [Share("tcp", 1 + n, 2, 1) for n in range(size)]
-    return lambda: shadowing(present, shares)
+    return lambda: shadowed_port_problems(present, shares)

@@ -12,15 +12,15 @@ from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.usage.history import History
 from pyswarm.manager.usage.query import UsageQuery
-from pyswarm.manager.usage.samples import Moment, Received
+from pyswarm.manager.usage.samples import EvaluationTime, ReceivedSample
 from pyswarm.manager.usage.summary import Summary, summarize
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.v1 import usage_pb2 as pb
 
-_MOMENT = Moment(wall=NOW, monotonic=0.0, leading_seconds=3600.0, period_seconds=5.0)
+_MOMENT = EvaluationTime(wall=NOW, monotonic=0.0, leading_seconds=3600.0, period_seconds=5.0)
 
 
-def _cluster(size: int, *, tasks_per_service: int) -> tuple[Snapshot, dict[str, Received]]:
+def _cluster(size: int, *, tasks_per_service: int) -> tuple[Snapshot, dict[str, ReceivedSample]]:
     """Every third node has sent no sample."""
     nodes, rng = nodes_for(size), random.Random(0)
     services = [a_service(f"s{number}") for number in range(size // tasks_per_service)]
@@ -31,10 +31,10 @@ def _cluster(size: int, *, tasks_per_service: int) -> tuple[Snapshot, dict[str, 
     ]
     snapshot = snapshot_of(services, map(a_revision, services), nodes, tasks)
     sampled = [node.id for number, node in enumerate(nodes) if number % 3]
-    return snapshot, {id: Received(sample_of(snapshot.ids_by(Task, "node", id), rng), at=0.0) for id in sampled}
+    return snapshot, {id: ReceivedSample(sample_of(snapshot.ids_by(Task, "node", id), rng), at=0.0) for id in sampled}
 
 
-def _summary(snapshot: Snapshot, samples: dict[str, Received]) -> Summary:
+def _summary(snapshot: Snapshot, samples: dict[str, ReceivedSample]) -> Summary:
     steps = summarize(snapshot, samples, _MOMENT)
     while True:
         try:

@@ -157,7 +157,7 @@ class SimDisk:
 class MountedDisk:
     """Implements `manager.raft.disk.Disk`."""
 
-    has_system_descriptors = False
+    has_real_descriptors = False
 
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk

@@ -13,7 +13,7 @@ from pyswarm.manager.access import redaction
 from pyswarm.manager.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.access.scope import Scope
 from pyswarm.manager.api.control.explain import explain
-from pyswarm.manager.hidden_names import mask_volume_error, shown
+from pyswarm.manager.hidden_names import mask_names, mask_volume_error
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -81,9 +81,11 @@ async def test_a_warning_hides_the_names_of_other_stacks() -> None:
 
 def test_a_reworded_error_hides_the_name_and_a_remedy_that_needs_it() -> None:
     with pytest.raises(AlreadyExists) as caught, SHOP.masking_errors():
-        raise AlreadyExists(f"{shown('blog_a', 'shop_a', 'blog_b')} came first", remedy=f"Remove {shown('blog_a')}.")
+        raise AlreadyExists(
+            f"{mask_names('blog_a', 'shop_a', 'blog_b')} came first", remedy=f"Remove {mask_names('blog_a')}."
+        )
     assert str(caught.value) == "(hidden), shop_a came first\nSomething outside your stacks uses it: ask an admin."
-    assert shown("blog_a", "blog_a") == "blog_a, blog_a"
+    assert mask_names("blog_a", "blog_a") == "blog_a, blog_a"
 
 
 def test_a_lost_race_for_a_name_does_not_show_the_id_of_the_other_service() -> None:
@@ -93,9 +95,9 @@ def test_a_lost_race_for_a_name_does_not_show_the_id_of_the_other_service() -> N
 
 
 @pytest.mark.parametrize(("rights", "is_shown"), [(SHOP, False), (UNRESTRICTED, True)])
-def test_only_an_unscoped_user_sees_the_error_of_a_volume_job(rights: Rights, is_shown: bool) -> None:
+def test_only_an_unscoped_user_sees_the_error_of_a_volume_job(rights: Rights, is_visible: bool) -> None:
     with rights.masking_errors():
-        assert ("blog_data" in mask_volume_error("cannot read blog_data")) == is_shown
+        assert ("blog_data" in mask_volume_error("cannot read blog_data")) == is_visible
 
 
 @pytest.mark.parametrize("sentence", ["", "{storage} is taken: {owner} has it", "{owner} holds {storage}"])

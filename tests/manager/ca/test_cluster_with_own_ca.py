@@ -28,7 +28,7 @@ from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.manager.api.identity.ca import CAStatusServicer, LocalCAServicer
 from pyswarm.manager.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.ca.signer import Signer
-from pyswarm.manager.ca.tokens import first_tokens
+from pyswarm.manager.ca.tokens import make_join_tokens
 from pyswarm.manager.member.bootstrap import bootstrap
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.member.restore import restore
@@ -53,7 +53,7 @@ def cfssl(tmp_path: Path) -> Iterator[Cfssl]:
 
 def cluster_ca(pair: KeyPair) -> ClusterCA:
     ca, pem = ClusterCA(), pair.certificate_pem
-    tokens = first_tokens(pem, worker_secret=b"w" * 16, manager_secret=b"m" * 16)
+    tokens = make_join_tokens(pem, worker_secret=b"w" * 16, manager_secret=b"m" * 16)
     ca.root = RootCA(certificate_pem=pem, key_pem=pair.key_pem, digest=root_digest(pem), join_tokens=tokens)
     return ca
 

@@ -251,7 +251,7 @@ async def test_after_an_outage_no_task_goes_to_a_node_that_was_only_ready_before
     web = a_service("web", version=0)
     made = (a_cluster(version=0), a_node("away", version=0), web, a_revision(web, version=0))
     await led.writer.write([Create(each) for each in made])
-    leading = led.lead(may_place=marked.wait)
+    leading = led.lead(wait_until_schedulable=marked.wait)
     await until(led.store, lambda snapshot: bool(snapshot.tasks_of_service(web.id)))
     for _ in range(100):
         await asyncio.sleep(0)

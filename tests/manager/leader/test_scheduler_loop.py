@@ -19,7 +19,7 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.leader import scheduler_loop as module
 from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.scheduler import least_loaded
-from pyswarm.manager.scheduler.least_loaded import WIDE_NODES
+from pyswarm.manager.scheduler.least_loaded import OWN_POOL_NODES_MIN
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
@@ -236,10 +236,10 @@ steps = st.one_of(
 
 
 @settings(max_examples=examples(200), deadline=None)
-@given(st.lists(steps, max_size=40), st.sampled_from([1, WIDE_NODES]))
+@given(st.lists(steps, max_size=40), st.sampled_from([1, OWN_POOL_NODES_MIN]))
 def test_a_table_that_follows_events_equals_a_rebuilt_one(script: list[tuple[str, int, object, int]], wide: int):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(least_loaded, "WIDE_NODES", wide)
+        patch.setattr(least_loaded, "OWN_POOL_NODES_MIN", wide)
         _follow(script)
 
 
@@ -297,7 +297,7 @@ def _table_state(table: NodeTable) -> object:
                 info.node,
                 info.free,
                 info.active_total,
-                info.leaving_of_service,
+                info.stopping_of_service,
                 dict(info.tasks_of_service),
                 +info.host_ports,
                 info.generic,

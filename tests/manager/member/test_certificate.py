@@ -91,10 +91,10 @@ def test_a_certificate_never_exceeds_the_nodes_role_or_the_presented_certificate
 ):
     if gets is None:
         with pytest.raises(PermissionDenied) as refused:
-            certified_role(node, wanted, shown=shown)
+            certified_role(node, wanted, presented=shown)
         assert refused.value.remedy
     else:
-        assert certified_role(node, wanted, shown=shown) is gets
+        assert certified_role(node, wanted, presented=shown) is gets
 
 
 class RenewalHarness:

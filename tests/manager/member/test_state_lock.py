@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.manager.member.state_lock import hold_state
+from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import NodePaths
 
@@ -42,11 +42,11 @@ def test_a_manager_and_a_state_rewrite_exclude_each_other(tmp_path: Path) -> Non
         assert manager.returncode == 1
         assert "another process is using the manager's state" in manager.stderr
         with pytest.raises(FailedPrecondition):
-            hold_state(NodePaths(tmp_path))
+            lock_state(NodePaths(tmp_path))
         another = tmp_path / "another"
         (another / "var/lib").mkdir(parents=True)
         (another / "var/lib/pyswarm").symlink_to(tmp_path / "var/lib/pyswarm")
         with pytest.raises(FailedPrecondition):
-            hold_state(NodePaths(another))
+            lock_state(NodePaths(another))
         holder.kill()
-    hold_state(NodePaths(tmp_path))
+    lock_state(NodePaths(tmp_path))

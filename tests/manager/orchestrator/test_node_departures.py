@@ -27,7 +27,7 @@ HOME = VolumeHome("db.1", node_id="n1", volumes=("data",))
 
 def fate(*objects: Any, after: float = 60.0, now: float = 60.0, since: float = 0.0, voters: Any = ()) -> Plan:
     cluster = replace(a_cluster(spec=ClusterSpec(remove_down_nodes_after_seconds=after)), format=FORMAT)
-    return remove_if_dead(Snapshot.of(cluster, *objects, version=1), "n1", voters=voters, heard_since=since, now=now)
+    return remove_if_dead(Snapshot.of(cluster, *objects, version=1), "n1", voters=voters, leader_since=since, now=now)
 
 
 def is_removed(plan: Plan) -> bool:

@@ -8,7 +8,7 @@ from pyswarm.manager.orchestrator.revalidate import by_slot, first_part, still_v
 from pyswarm.manager.store.batch import CHANGES_PER_PART
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.transitions import desire
+from pyswarm.manager.tasks.transitions import with_desired_state
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState
@@ -16,7 +16,7 @@ from pyswarm.proto.model.states import TaskState
 WEB = a_service("web", replicas=3)
 TASKS = {n: a_task(f"t{n}", service=WEB, slot=n, node="n1", state=TaskState.RUNNING) for n in (1, 2, 3)}
 THEN = Snapshot.of(a_cluster(), a_node("n1"), WEB, a_revision(WEB), *TASKS.values())
-STOPS = {n: Update(desire(task, TaskState.SHUTDOWN)) for n, task in TASKS.items()}
+STOPS = {n: Update(with_desired_state(task, TaskState.SHUTDOWN)) for n, task in TASKS.items()}
 STARTS = {n: Create(a_task(f"new{n}", service=WEB, slot=n, version=0)) for n in (1, 2, 3)}
 DECIDED = (*STOPS.values(), *STARTS.values())
 
@@ -88,7 +88,7 @@ def test_what_was_decided_about_a_slot_is_written_together():
     slots = range(1, CHANGES_PER_PART + 1)
     tasks = [a_task(f"t{n}", service=WEB, slot=n) for n in slots]
     then = Snapshot.of(WEB, *tasks)
-    stops = [Update(desire(task, TaskState.SHUTDOWN)) for task in tasks]
+    stops = [Update(with_desired_state(task, TaskState.SHUTDOWN)) for task in tasks]
     starts = [Create(a_task(f"new{n}", service=WEB, slot=n, version=0)) for n in slots]
     left = by_slot([Update(WEB), *stops, *starts], WEB.id, then)
     assert left[:3] == (Update(WEB), stops[0], starts[0])
@@ -112,7 +112,7 @@ def test_a_change_is_rebased_on_a_task_that_has_progressed():
     new = a_task("new", service=WEB, slot=4, node="n1", state=TaskState.PREPARING)
     new = replace(new, desired_state=TaskState.READY)
     then = Snapshot.of(WEB, a_revision(WEB), new)
-    start = Update(desire(new, TaskState.RUNNING))
+    start = Update(with_desired_state(new, TaskState.RUNNING))
     ready = replace(new, status=replace(new.status, state=TaskState.READY))
     now = after(Update(ready), snapshot=then)
     (made,) = still_valid((start,), WEB.id, then=then, now=now)

@@ -57,7 +57,7 @@ def test_the_oldest_writer_owns_a_volume_and_a_second_pass_changes_nothing() -> 
 
 
 def test_what_a_name_says_anyway_is_forgotten_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(volume_owners, "UNUSED_KEPT", 2)
+    monkeypatch.setattr(volume_owners, "UNUSED_RECORDS_MAX", 2)
     stacks = {"shop_admin_data": "", "a_b_data": "a_b", "c_data": "c", "d_data": "d", "managed_data": "managed"}
     records = [
         VolumeOwner(name, version=1, updated_at=n, stack=stack) for n, (name, stack) in enumerate(stacks.items())

@@ -147,7 +147,7 @@ def test_the_logged_address_is_dialled_unless_a_newer_one_was_advertised() -> No
     book.log_changed()
     book.propose_pending()
     assert known.submitted == []
-    assert book.board.current == (A, B3)
+    assert book.watchable.current == (A, B3)
 
 
 def test_no_address_is_kept_for_a_non_member() -> None:

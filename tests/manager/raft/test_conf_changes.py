@@ -22,7 +22,7 @@ class ReadyLeader:
 
     is_down = False
 
-    def must_have_quorum(self, *, of_all: bool = True) -> None:
+    def require_quorum(self, *, check_majority: bool = True) -> None:
         """It has."""
 
     async def until_ready(self) -> None:

@@ -74,31 +74,31 @@ LEADER = a_report(A, RaftRole.LEADER, in_reach=(A, B, C), peers=(a_peer(B, 100),
 def test_the_quorum_is_what_the_leader_reaches(
     reports: list[MemberReport], quorum: Quorum, reached: int, tolerance: int
 ) -> None:
-    status = group_status([A, B, C], reports, asked=reports[0].member)
+    status = group_status([A, B, C], reports, collector=reports[0].member)
     assert (status.quorum, status.reached, status.fault_tolerance) == (quorum, reached, tolerance)
     assert (status.voters, status.needed) == (3, 2)
 
 
 def test_of_two_leaders_the_one_of_the_newer_term_counts() -> None:
     newer = a_report(B, RaftRole.LEADER, in_reach=(B, C), term=5)
-    assert group_status([A, B, C], [LEADER, newer], asked=A).leader == B
+    assert group_status([A, B, C], [LEADER, newer], collector=A).leader == B
 
 
 def test_lag_and_contact_come_from_the_leaders_report() -> None:
-    rows = group_status([C, B, A], [a_report(C, last=40), LEADER], asked=C).standings
+    rows = group_status([C, B, A], [a_report(C, last=40), LEADER], collector=C).standings
     assert [(r.member, r.lag, r.contact_seconds) for r in rows] == [(A, 0, None), (B, 0, 0.1), (C, 7, 0.4)]
     assert rows[1].report is None, "it was not asked"
 
 
 def test_without_a_leader_the_longest_log_and_the_responding_manager_are_used() -> None:
-    asked = a_report(B, last=90, peers=(a_peer(A, None, None), a_peer(C, None, 2.5)))
-    rows = group_status([A, B, C], [asked, a_report(C, last=100)], asked=B).standings
+    collector = a_report(B, last=90, peers=(a_peer(A, None, None), a_peer(C, None, 2.5)))
+    rows = group_status([A, B, C], [collector, a_report(C, last=100)], collector=B).standings
     assert [(r.lag, r.contact_seconds) for r in rows] == [(None, None), (10, None), (0, 2.5)]
 
 
 def seen_by_all(lab: RaftLab) -> GroupStatus:
     running = [m for m in lab.members if m.is_running]
-    return group_status(running[0].engine.members(), [m.engine.report() for m in running], asked=running[0].member)
+    return group_status(running[0].engine.members(), [m.engine.report() for m in running], collector=running[0].member)
 
 
 @pytest.mark.long

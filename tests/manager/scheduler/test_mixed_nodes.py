@@ -19,7 +19,7 @@ from pyswarm.manager.explain.verdicts import node_groups, remedies
 from pyswarm.manager.operations.cluster_images import check_all_nodes_support, push_image
 from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.operations.stacks import apply_stack
-from pyswarm.manager.usage.samples import Moment, why_node_is_missing
+from pyswarm.manager.usage.samples import EvaluationTime, why_node_is_missing
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied
 from pyswarm.proto.model.confinement import Allowance, Confinement, Tuning
 from pyswarm.proto.model.networks import NetworkReference
@@ -254,9 +254,9 @@ def test_windows_settings_need_a_windows_service(platforms: tuple[str, ...], mes
 
 def test_an_engine_node_gets_no_manager_certificate() -> None:
     with pytest.raises(PermissionDenied, match="uses Docker Engine"):
-        certified_role(replace(NODES["engine"], role=Role.MANAGER), Role.MANAGER, shown=Role.WORKER)
+        certified_role(replace(NODES["engine"], role=Role.MANAGER), Role.MANAGER, presented=Role.WORKER)
 
 
 def test_missing_usage_of_an_engine_node_is_not_blamed_on_its_version() -> None:
-    moment = Moment(1.0, 1.0, 1.0, 1.0)
+    moment = EvaluationTime(1.0, 1.0, 1.0, 1.0)
     assert why_node_is_missing(NODES["engine"], None, moment) == usage_pb2.MISSING_REASON_DOCKER_ENGINE

@@ -21,7 +21,7 @@ from pyswarm.worker.agent.describe import node_policy_in
 
 def node(id: str, settings: str = "", **more: Any) -> Node:
     reading, made = read_text(f"[services]\n{settings}".encode()), a_node(id, **more)
-    assert reading.mistakes == ()
+    assert reading.errors == ()
     return replace(made, description=replace(made.description, allowance=node_policy_in(reading.settings)))
 
 

@@ -82,7 +82,7 @@ def _parts(task: Task) -> list[tuple[str, str]]:
 @given(st.sampled_from(CONSTRAINTS))
 def test_nodes_are_found_by_what_constraints_compare(text: str) -> None:
     constraint = parse_constraint(text)
-    found = NodeIndex(NODES).having(constraint)
+    found = NodeIndex(NODES).nodes_matching(constraint)
     equal = parse_constraint(text.replace("!=", "=="))
     assert found is None or sorted(found) == [node.id for node in NODES if matches(node, equal)]
     assert (found is None) is (constraint.key == "node.ip")

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.constraints import matches
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.manager.scheduler import least_loaded as module
-from pyswarm.manager.scheduler.least_loaded import WIDE_NODES
+from pyswarm.manager.scheduler.least_loaded import OWN_POOL_NODES_MIN
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -21,10 +21,10 @@ from pyswarm.proto.model.states import Availability, NodeState, PublishMode, Tas
 NOW = 1000.0
 
 
-@pytest.fixture(autouse=True, params=[1, WIDE_NODES], ids=["wide", "narrow"])
+@pytest.fixture(autouse=True, params=[1, OWN_POOL_NODES_MIN], ids=["wide", "narrow"])
 def is_either_way_the_same(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """A service that runs on many nodes has a pool of its own: that is faster, and no other choice."""
-    monkeypatch.setattr(module, "WIDE_NODES", request.param)
+    monkeypatch.setattr(module, "OWN_POOL_NODES_MIN", request.param)
 
 
 def pending(service: Service, slot: int, **more: object) -> Task:

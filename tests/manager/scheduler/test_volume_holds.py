@@ -282,9 +282,9 @@ def test_a_node_is_not_removed_during_an_operation_but_is_once_its_data_has_left
         remove_node(world.snapshot, "n1", force=False, now=world.clock.now())
     assert (
         "the move of volume pg"
-        in remove_if_dead(world.snapshot, "n1", voters=(), heard_since=0, now=world.clock.now()).why
+        in remove_if_dead(world.snapshot, "n1", voters=(), leader_since=0, now=world.clock.now()).why
     )
     world.finish()
     assert [task.state for task in world.tasks("db") if task.node_id == "n1"] == [TaskState.SHUTDOWN]
-    world.apply(remove_if_dead(world.snapshot, "n1", voters=(), heard_since=0, now=world.clock.now()).changes)
+    world.apply(remove_if_dead(world.snapshot, "n1", voters=(), leader_since=0, now=world.clock.now()).changes)
     assert world.snapshot.node("n1") is None

@@ -74,7 +74,7 @@ async def test_a_batch_of_any_size_is_written_in_parts_side_by_side(
 ) -> None:
     outcome = await writer.write_batch([Create(a_task(f"t{n}")) for n in range(5_000)])
     assert store.view.count("task") == 5_000
-    assert (outcome.version, outcome.overtaken) == (store.view.version, ())
+    assert (outcome.version, outcome.conflicted_parts) == (store.view.version, ())
     assert consensus.most_under_way == PARTS_IN_FLIGHT
 
 
@@ -87,9 +87,11 @@ async def test_only_conflicting_parts_are_left_unwritten(writer: Writer, store: 
     await writer.write([Create(a_task(f"t{n}")) for n in range(450)])
     await writer.write([Update(a_task("t250", version=1, slot=5))])
     outcome = await writer.write_batch([Update(a_task(f"t{n}", version=1, slot=9)) for n in range(450)])
-    (overtaken,) = outcome.overtaken
-    assert (overtaken.conflict.id, overtaken.conflict.found) == ("t250", 2)
-    assert [c.object.id for c in overtaken.changes if isinstance(c, Update)] == [f"t{n}" for n in range(200, 400)]
+    (conflicted_parts,) = outcome.conflicted_parts
+    assert (conflicted_parts.conflict.id, conflicted_parts.conflict.found) == ("t250", 2)
+    assert [c.object.id for c in conflicted_parts.changes if isinstance(c, Update)] == [
+        f"t{n}" for n in range(200, 400)
+    ]
     assert sum(task.slot == 9 for task in store.view.tasks()) == 250
 
 

@@ -107,7 +107,7 @@ def test_an_object_is_hashed_once_for_a_checkpoint_however_many_batches_lie_betw
 
 
 def test_however_much_changes_between_checkpoints_little_waits_to_be_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stores, "BEHIND_MAX", 100)
+    monkeypatch.setattr(stores, "UNHASHED_MAX", 100)
     store = Store()
     fingerprints = Fingerprints(monkeypatch)
     for start in range(0, 1000, 10):

@@ -150,7 +150,7 @@ def test_pipelined_writers_end_where_the_model_does(data: st.DataObject) -> None
         # The digest is computed from the recorded events, at arbitrary times.
         running.record(events, state, is_wanted=data.draw(st.booleans()))
         found += running.count(data.draw(st.integers(0, 6)))
-    found += running.count(running.behind)
+    found += running.count(running.unhashed_count)
     assert running.value == tally(state_objects(state))
-    assert (running.behind, running.wanted) == (0, 0)
+    assert (running.unhashed_count, running.pending_checkpoints) == (0, 0)
     assert all(objects_tally == tally(state_objects(at)) for at, objects_tally in found)

@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from pyswarm.manager.tasks.transitions import OWNER, REACH, Actor, desire, may_change
+from pyswarm.manager.tasks.transitions import OWNER, TARGET_STATES, Actor, may_change, with_desired_state
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 
@@ -21,10 +21,10 @@ def test_states_only_grow_and_ends_are_final():
 
 def test_only_the_agent_reports_how_a_task_ran():
     for state in (TaskState.RUNNING, TaskState.FAILED, TaskState.COMPLETE):
-        assert [by for by in Actor if state in REACH[by]] == [Actor.AGENT]
+        assert [by for by in Actor if state in TARGET_STATES[by]] == [Actor.AGENT]
 
 
 def test_the_desired_state_only_grows():
     task = Task(id="t", desired_state=TaskState.SHUTDOWN)
-    assert desire(task, TaskState.RUNNING) is task
-    assert desire(task, TaskState.REMOVE).desired_state is TaskState.REMOVE
+    assert with_desired_state(task, TaskState.RUNNING) is task
+    assert with_desired_state(task, TaskState.REMOVE).desired_state is TaskState.REMOVE

@@ -136,7 +136,7 @@ def test_the_node_of_a_volume_is_removed_only_by_force(world: ClusterVolumeWorld
     world.apply([Update(replace(stored, spec=replace(stored.spec, remove_down_nodes_after_seconds=10)))])
     world.kill("n1")
     later = world.clock.now() + 100
-    assert "it has cluster volume pg" in remove_if_dead(world.snapshot, "n1", voters=(), heard_since=0, now=later).why
+    assert "it has cluster volume pg" in remove_if_dead(world.snapshot, "n1", voters=(), leader_since=0, now=later).why
     with pytest.raises(FailedPrecondition, match="it has cluster volume pg"):
         remove_node(world.snapshot, "n1", force=False, now=later)
     world.remove_node("n1")

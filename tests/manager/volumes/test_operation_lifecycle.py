@@ -173,7 +173,7 @@ def test_a_failed_restore_of_a_removed_volume_leaves_no_record(is_removed: bool)
     if is_removed:
         (record,) = cluster.snapshot.found_by(ManagedVolume, "volume", "old")
         cluster.remove_node("n3")
-        cluster.commit(transitions.tidy_volume(cluster.snapshot, record.id, now=cluster.clock.now()))
+        cluster.commit(transitions.clean_up_volume(cluster.snapshot, record.id, now=cluster.clock.now()))
     else:
         cluster.report("n3", VolumeJob.DISCARD)
     assert not cluster.records("old")

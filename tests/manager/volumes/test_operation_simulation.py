@@ -13,7 +13,7 @@ from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.jobs import jobs_on
 from pyswarm.manager.volumes.results import apply_result
-from pyswarm.manager.volumes.transitions import advance, cancel, tidy_volume, unfinished_operations
+from pyswarm.manager.volumes.transitions import advance, cancel, clean_up_volume, unfinished_operations
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import NodeStatus
 from pyswarm.proto.model.states import NodeState
@@ -175,7 +175,7 @@ class Simulation:
                 self.apply(apply_result(self.snapshot, node_id, result, now=self.now))
         for operation in unfinished_operations(self.snapshot):
             self.apply(advance(self.snapshot, operation.id, leading_since=self.leading_since, now=self.now))
-        self.apply(tidy_volume(self.snapshot, "v", now=self.now))
+        self.apply(clean_up_volume(self.snapshot, "v", now=self.now))
 
     def write(self) -> None:
         if any(each.phase is OperationPhase.ACTIVATING for each in unfinished_operations(self.snapshot)):

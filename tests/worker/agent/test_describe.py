@@ -8,8 +8,8 @@ from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import GenericResource
 from pyswarm.worker.agent.describe import declared_in, describe_node
 from pyswarm.worker.agent.tasks.container_config import container_config
-from pyswarm.worker.agent.tasks.journal import Accepted
-from pyswarm.worker.network.port import Joined
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
+from pyswarm.worker.network.port import JoinedNetwork
 
 
 def test_a_node_reports_the_labels_and_resources_of_its_configuration():
@@ -38,16 +38,20 @@ def test_the_node_itself_may_be_an_extra_host():
     web = a_service("web")
     hosts = ("host.docker.internal:host-gateway", "db:fd00::1")
     spec = replace(web.spec.task_template.container_spec, extra_hosts=hosts)
-    accepted = Accepted(a_task("t", service=web), replace(web.spec.task_template, container_spec=spec), "web")
-    config = container_config(accepted, node_id="n1", node=NodeDescription(), joined=Joined("", gateway="172.30.0.1"))
+    accepted = AcceptedTask(a_task("t", service=web), replace(web.spec.task_template, container_spec=spec), "web")
+    config = container_config(
+        accepted, node_id="n1", node=NodeDescription(), joined=JoinedNetwork("", gateway="172.30.0.1")
+    )
     assert list(config.extra_hosts) == ["host.docker.internal:172.30.0.1", "db:fd00::1"]
 
 
 def test_a_container_has_the_labels_by_which_docker_finds_those_of_a_service():
     web = a_service("web")
     task = a_task("t", service=web, node="n1", slot=2)
-    accepted = Accepted(task, web.spec.task_template, service_name="web")
-    config = container_config(accepted, node_id="n1", node=NodeDescription(), joined=Joined("", gateway="172.30.0.1"))
+    accepted = AcceptedTask(task, web.spec.task_template, service_name="web")
+    config = container_config(
+        accepted, node_id="n1", node=NodeDescription(), joined=JoinedNetwork("", gateway="172.30.0.1")
+    )
     found = {name: value for name, value in config.labels.items() if name.startswith("com.docker.swarm.")}
     assert found == {
         "com.docker.swarm.node.id": "n1",
@@ -63,6 +67,8 @@ def test_a_container_gets_variables_for_its_generic_resources():
     train = a_service("train", reserve_generic={"gpu": 2, "licence": 1})
     resources = (GenericResource("gpu", name="g1"), GenericResource("gpu", name="g4"), GenericResource("licence", 1))
     task = replace(a_task("t", service=train), assigned_generic=resources)
-    accepted = Accepted(task, train.spec.task_template, service_name="train")
-    config = container_config(accepted, node_id="n1", node=NodeDescription(), joined=Joined("", gateway="172.30.0.1"))
+    accepted = AcceptedTask(task, train.spec.task_template, service_name="train")
+    config = container_config(
+        accepted, node_id="n1", node=NodeDescription(), joined=JoinedNetwork("", gateway="172.30.0.1")
+    )
     assert list(config.env) == ["DOCKER_RESOURCE_GPU=g1,g4", "DOCKER_RESOURCE_LICENCE=1"]

@@ -16,7 +16,7 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType, TaskState
 from pyswarm.worker.agent.tasks import journal as module
-from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 
 WEB = a_service("web")
 
@@ -38,12 +38,12 @@ def restart(tmp_path: Path) -> Iterator[Restart]:
     journals.pop().close()
 
 
-def accepted(task_id: str, state: TaskState = TaskState.ASSIGNED) -> Accepted:
+def accepted(task_id: str, state: TaskState = TaskState.ASSIGNED) -> AcceptedTask:
     task = a_task(task_id, service=WEB, node="n1", state=TaskState.ASSIGNED)
-    return Accepted(task=task, spec=WEB.spec.task_template, status=TaskStatus(state=state))
+    return AcceptedTask(task=task, spec=WEB.spec.task_template, status=TaskStatus(state=state))
 
 
-def moved(to: Accepted, state: TaskState) -> Accepted:
+def moved(to: AcceptedTask, state: TaskState) -> AcceptedTask:
     return replace(to, status=replace(to.status, state=state))
 
 
@@ -72,7 +72,7 @@ def test_a_removed_task_is_erased_from_the_file(tmp_path: Path, restart: Restart
     """A service's environment may hold a password."""
     container = replace(WEB.spec.task_template.container_spec, env=("PASSWORD=hunter2",))
 
-    def with_password(task_id: str) -> Accepted:
+    def with_password(task_id: str) -> AcceptedTask:
         return replace(accepted(task_id), spec=replace(WEB.spec.task_template, container_spec=container))
 
     file, journal = tmp_path / "tasks.log", restart()

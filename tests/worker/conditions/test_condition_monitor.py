@@ -16,7 +16,7 @@ from pyswarm.proto.model.conditions import (
     NodeCondition,
 )
 from pyswarm.worker.conditions.daemons import runtime_condition, supervisor_conditions
-from pyswarm.worker.conditions.debounce import Tracked, active_conditions, debounce
+from pyswarm.worker.conditions.debounce import ConditionHistory, active_conditions, debounce
 from pyswarm.worker.conditions.monitor import ConditionMonitor, Findings, Probe
 
 HUNG = NodeCondition(DAEMON_UNRESPONSIVE, "hung")
@@ -26,7 +26,7 @@ LOGS = Path("/var/log/pyswarm")
 
 def reported(rounds: Iterable[Findings]) -> list[Findings]:
     """Return the active conditions after each round of probes, one round per second."""
-    state: dict[str, Tracked] = {}
+    state: dict[str, ConditionHistory] = {}
     history = []
     for now, findings in enumerate(rounds):
         state = debounce(state, findings, now=now)

@@ -42,7 +42,7 @@ Nodes = Callable[..., Awaitable[LayerNode]]
 @pytest.fixture(autouse=True)
 def _generous_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """All nodes share one event loop, which a busy machine stops for longer than a source is given."""
-    for name in ("source.CONNECT_TIMEOUT_SECONDS", "source.OPENING_SECONDS", "speed.WINDOW_SECONDS"):
+    for name in ("source.CONNECT_TIMEOUT_SECONDS", "source.LISTENER_STARTUP_SECONDS", "speed.WINDOW_SECONDS"):
         monkeypatch.setattr(f"pyswarm.worker.image_peers.{name}", TIMEOUT_SECONDS)
 
 
@@ -130,7 +130,7 @@ async def test_a_layer_is_forwarded_while_it_downloads_and_a_failure_reaches_its
     a, b = await node("a"), await node("b")
     pulling = asyncio.create_task(fetch(a, registry))
     source = source_for(b, a.as_source)
-    chunks = source.layer(digest_of(BASE), accepts_slow=True, is_whole_elsewhere=nowhere_else)
+    chunks = source.layer(digest_of(BASE), accepts_slow=True, has_full_copy_elsewhere=nowhere_else)
     first = await anext(chunk async for chunk in chunks if chunk.data)
     assert IMAGE.layers[0].startswith(first.data)
     pulling.cancel()
@@ -289,7 +289,7 @@ async def test_a_layer_that_is_removed_while_it_is_read_ends_as_not_found(node: 
 async def test_a_slow_source_is_abandoned_unless_there_is_no_other(
     node: Nodes, registry: FaultyRegistry, monkeypatch: pytest.MonkeyPatch, has_registry: bool
 ) -> None:
-    monkeypatch.setattr(speed.Speedometer, "after", lambda *_, **__: speed.Speed.SLOW)
+    monkeypatch.setattr(speed.SpeedMonitor, "after", lambda *_, **__: speed.Speed.SLOW)
     a, b = await node("a", has_it=True, settings="images.upload-mbit = 20"), await node("b")
     registry.login = "" if has_registry else "bWU6c2VjcmV0"
     assert await fetch(b, registry, a) == "a: the transfer is slower than 0.5 MB/s"
@@ -305,16 +305,16 @@ async def test_the_servicer_requires_the_callers_ticket_and_must_be_the_named_no
     with pytest.raises(PermissionDenied, match="another node"):
         await borrowed.documents(seconds=TIMEOUT_SECONDS)
     with pytest.raises(PermissionDenied, match="another node"):
-        await anext(borrowed.layer(digest_of(BASE), accepts_slow=True, is_whole_elsewhere=nowhere_else))
+        await anext(borrowed.layer(digest_of(BASE), accepts_slow=True, has_full_copy_elsewhere=nowhere_else))
     with pytest.raises(Unreachable):
         await mistaken.documents(seconds=TIMEOUT_SECONDS)
     secret = layer_tar(entry("secret", b""))
     await a.load("private:1", make_image(secret))
     with pytest.raises(NotFound, match="has no layer"):
-        await anext(own.layer(digest_of(secret), accepts_slow=True, is_whole_elsewhere=nowhere_else))
+        await anext(own.layer(digest_of(secret), accepts_slow=True, has_full_copy_elsewhere=nowhere_else))
     monkeypatch.setattr(servicer, "READERS_MAX", 0)
     with pytest.raises(ResourceExhausted, match="too many concurrent downloads"):
-        await anext(own.layer(digest_of(BASE), accepts_slow=True, is_whole_elsewhere=nowhere_else))
+        await anext(own.layer(digest_of(BASE), accepts_slow=True, has_full_copy_elsewhere=nowhere_else))
     for source in (borrowed, own, mistaken):
         await source.close()
 

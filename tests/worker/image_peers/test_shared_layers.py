@@ -40,7 +40,7 @@ Nodes = Callable[..., Awaitable[LayerNode]]
 @pytest.fixture(autouse=True)
 def _generous_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """All nodes share one event loop, which a busy machine stops for longer than a transfer is given."""
-    for name in ("source.CONNECT_TIMEOUT_SECONDS", "source.OPENING_SECONDS", "speed.WINDOW_SECONDS"):
+    for name in ("source.CONNECT_TIMEOUT_SECONDS", "source.LISTENER_STARTUP_SECONDS", "speed.WINDOW_SECONDS"):
         monkeypatch.setattr(f"pyswarm.worker.image_peers.{name}", TIMEOUT_SECONDS)
     for name in ("FIRST_BYTE_SECONDS", "WINDOW_SECONDS"):
         monkeypatch.setattr(transfers, name, TIMEOUT_SECONDS)

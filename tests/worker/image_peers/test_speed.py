@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyswarm.worker.image_peers.speed import Speed, Speedometer, chunk_bytes
+from pyswarm.worker.image_peers.speed import Speed, SpeedMonitor, chunk_bytes
 
 
 @pytest.mark.parametrize(
@@ -10,13 +10,13 @@ from pyswarm.worker.image_peers.speed import Speed, Speedometer, chunk_bytes
     [(500_000, False, Speed.FINE), (499_999, False, Speed.SLOW), (10, True, Speed.STARVED)],
 )
 def test_a_source_is_evaluated_every_five_seconds(count: int, is_waiting: bool, found: Speed) -> None:
-    meter = Speedometer()
-    assert [meter.after(1.0, count, is_waiting=is_waiting) for _ in range(10)] == [*[Speed.FINE] * 4, found] * 2
+    meter = SpeedMonitor()
+    assert [meter.record_chunk(1.0, count, is_waiting=is_waiting) for _ in range(10)] == [*[Speed.FINE] * 4, found] * 2
 
 
 def test_a_source_that_only_waits_is_abandoned_after_half_a_minute() -> None:
-    meter = Speedometer()
-    assert [meter.after(1.0, 0, is_waiting=True) for _ in range(30)].index(Speed.STALLED) == 29
+    meter = SpeedMonitor()
+    assert [meter.record_chunk(1.0, 0, is_waiting=True) for _ in range(30)].index(Speed.STALLED) == 29
 
 
 @pytest.mark.parametrize(
@@ -26,8 +26,8 @@ def test_a_source_that_only_waits_is_abandoned_after_half_a_minute() -> None:
 def test_bytes_sent_to_other_readers_count_unless_this_readers_share_is_small(
     own: int, to_all: int, found: Speed
 ) -> None:
-    meter = Speedometer()
-    verdicts = [meter.after(1.0, own, is_waiting=False, sent_to_all=10**12 + n * to_all) for n in range(10)]
+    meter = SpeedMonitor()
+    verdicts = [meter.record_chunk(1.0, own, is_waiting=False, sent_to_all=10**12 + n * to_all) for n in range(10)]
     assert verdicts[-1] is found
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.worker.network.host import addresses as module
 from pyswarm.worker.network.host.addresses import Addresses
-from pyswarm.worker.network.host.joining import PLAIN, Joining
+from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
 
 
 def test_unreleased_addresses_are_restored_from_the_file(tmp_path: Path):
@@ -51,9 +51,9 @@ def test_the_file_does_not_grow_for_ever(tmp_path: Path, monkeypatch: pytest.Mon
 def test_join_settings_are_stored_beside_what_the_first_release_wrote(tmp_path: Path):
     file = tmp_path / "network.json"
     file.write_text('{"t1": "172.30.0.2"}\n{"t2": "172.30.0.3"}\n{"t1": null}')
-    addresses, apart, alone = Addresses(file), Joining(link="eth1", is_apart=True), Joining(link="")
+    addresses, apart, alone = Addresses(file), AttachOptions(link="eth1", is_apart=True), AttachOptions(link="")
     addresses.assign("t3", "172.30.0.2", apart)
     addresses.assign("t4", "", alone)
     for again in (Addresses(file), Addresses(file)):
         assert again.held == {"t2": "172.30.0.3", "t3": "172.30.0.2", "t4": ""}
-        assert [again.joining_of(task_id) for task_id in again.held] == [PLAIN, apart, alone]
+        assert [again.options_of(task_id) for task_id in again.held] == [DEFAULT_OPTIONS, apart, alone]

@@ -20,17 +20,17 @@ from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.host import isolation
 from pyswarm.worker.network.host.ipam import address6_of
 from pyswarm.worker.network.host.plan import hardware_address_of
-from pyswarm.worker.network.host_network import Joining
+from pyswarm.worker.network.host_network import AttachOptions
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.kernel.nft import PacketFilter
 
 pytestmark = pytest.mark.kernel
 
 TASKS = {
-    "plain": Joining(),
-    "six": Joining(has_ipv6=True),
-    "apart": Joining(link="eth2", is_apart=True, has_ipv6=True),
-    "internal": Joining(link="eth1", is_apart=True, has_ipv6=True, may_call_out=False),
+    "plain": AttachOptions(),
+    "six": AttachOptions(has_ipv6=True),
+    "apart": AttachOptions(link="eth2", is_apart=True, has_ipv6=True),
+    "internal": AttachOptions(link="eth1", is_apart=True, has_ipv6=True, may_call_out=False),
 }
 PORTS = {name: port for port, name in enumerate(TASKS, start=8000)}
 NEIGHBOURS = {("plain", "six", 4), ("six", "plain", 4)}
@@ -109,7 +109,7 @@ def test_attaching_waits_until_the_ipv6_address_is_active(machines: Machines, mo
     monkeypatch.setattr("pyswarm.worker.network.rtnetlink.addresses._NO_DUPLICATE_DETECTION", 0)
     monkeypatch.setattr("pyswarm.worker.network.host.links._CARRIER_SECONDS", 30)
     node = machines.nodes[1]
-    inside = node.run_task("new", joining=Joining(has_ipv6=True)).namespace
+    inside = node.run_task("new", joining=AttachOptions(has_ipv6=True)).namespace
     try:
         with namespaces.within(inside, rtnetlink.RtnetlinkSocket) as rtnl:
             assert rtnl.is_local_address(address6_of(node.network.address_of("new")))
@@ -146,16 +146,16 @@ def test_the_host_still_accepts_router_advertisements_when_it_forwards_ipv6(mach
 
 def test_a_container_without_a_link_has_its_loopback_alone_until_it_is_given_one(machines: Machines):
     node = machines.nodes[0]
-    attachment = node.do(node.network.attach("none", Joining(link="")))
+    attachment = node.do(node.network.attach("none", AttachOptions(link="")))
     assert (attachment.address, attachment.gateway) == ("", "")
     assert node.machine.ip("-brief", "-4", "address", namespace=attachment.namespace).split()[::2] == [
         "lo",
         "127.0.0.1/8",
     ]
-    node.run_task("none", [("tcp", 8100, 80)], Joining(link=""))
+    node.run_task("none", [("tcp", 8100, 80)], AttachOptions(link=""))
     node.restart()
     assert namespaces.is_pinned(attachment.namespace)
-    node.do(node.network.attach("none", Joining(link="eth1", is_apart=True)))
+    node.do(node.network.attach("none", AttachOptions(link="eth1", is_apart=True)))
     assert ask(machines.client, node.address, 8100)[0] == "none"
     node.end_task("none")
     assert not attachment.namespace.exists()

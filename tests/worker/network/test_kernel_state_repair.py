@@ -16,7 +16,7 @@ from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkService, Ne
 from pyswarm.proto.model.standalone import PortBinding
 from pyswarm.worker.network import container_ends
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
-from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.local_bridges.layout import BridgePort
 from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
@@ -49,7 +49,7 @@ class Topology:
                 tasks.append(node.join(NetworkRequest(f"task{number}", (place,), publishes=True)))
                 node.call(node.networks.publish(f"task{number}", [("tcp", 8080 + number, 80)]))
             port = PortBinding(target_port=80, protocol="tcp", host_address="0.0.0.0", host_port=8083)
-            presence = Sandbox(OWN_ID, "own", joining=Joining(""), seats=(OWN_ATTACHMENT,), ports=(port,))
+            presence = Sandbox(OWN_ID, "own", joining=AttachOptions(""), seats=(OWN_ATTACHMENT,), ports=(port,))
             self.node.call(self.node.networks.standalone.put(presence))
         standalone = Box(self.node.networks.host.namespace_of(OWN_ID), cluster.stack)
         cluster.stack.callback(lambda: self.node.call(self.node.networks.standalone.remove(OWN_ID)))

@@ -8,7 +8,7 @@ import pytest
 from lib.network.machine import Machine
 
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Address, Route, RtnetlinkSocket, Rule
+from pyswarm.worker.network.rtnetlink import EXISTS, NOT_FOUND, Address, Route, RtnetlinkSocket, Rule
 
 pytestmark = pytest.mark.kernel
 
@@ -33,7 +33,7 @@ def test_routes_are_read_back_as_they_were_put_and_go_when_they_are_deleted(netl
     netlink.execute([rtnetlink.put_route(route) for route in routes])
     assert set(netlink.routes(7000)) == routes
     netlink.execute([rtnetlink.del_route(route) for route in routes])
-    netlink.execute([rtnetlink.del_route(route) for route in routes], accept=GONE)
+    netlink.execute([rtnetlink.del_route(route) for route in routes], accept=NOT_FOUND)
     assert netlink.routes(7000) == []
 
 

@@ -55,7 +55,7 @@ async def test_a_worker_without_managers_resumes_from_the_stored_views(tmp_path:
     async with followed_by(tmp_path, first) as node:
         node.take(network("a"))
         node.take(network("b"))
-        await node.in_force()
+        await node.wait_until_applied()
     assert first.asked == ["all ", "ab"]
     async with followed_by(tmp_path, second):
         assert second.asked == ["all ab"]
@@ -69,7 +69,7 @@ async def test_a_failing_component_reports_why_and_resyncs_until_that_succeeds(
     async with followed_by(tmp_path, failing, other) as node:
         failing.failure = FailedPrecondition("no VXLAN", remedy="Load it.")
         node.take(network("a"))
-        await node.in_force()
+        await node.wait_until_applied()
         assert (other.asked, node.problems()) == (["all ", "a"], (NetworkTrouble("no VXLAN", "Load it."),))
         failing.failure = None
         await eventually(lambda: not node.problems())
@@ -81,7 +81,7 @@ async def test_a_bug_in_a_component_does_not_end_the_worker(tmp_path: Path):
     broken.failure = KeyError("t1")
     async with followed_by(tmp_path, broken) as node:
         assert node.problems() == (
-            NetworkTrouble("unexpected error in the node's network: KeyError('t1')", view_sync.BROKEN_REMEDY),
+            NetworkTrouble("unexpected error in the node's network: KeyError('t1')", view_sync.BUG_REMEDY),
         )
 
 
@@ -91,5 +91,5 @@ async def test_updates_that_pile_up_are_merged_and_none_is_lost(tmp_path: Path, 
     async with followed_by(tmp_path, part) as node:
         for id in "abcdefg":
             node.take(network(id))
-        await node.in_force()
+        await node.wait_until_applied()
     assert part.asked == ["all ", "abcdefg"]

@@ -172,7 +172,7 @@ async def test_an_adopted_daemon_of_an_older_release_is_left_alone(node: Node):
 async def test_a_daemon_that_cannot_start_is_reported_with_its_error_until_it_has_started(node: Node):
     (node.paths.root / "fault").write_text("crash")
     node.daemon.start()
-    await node.daemon.fails.wait()
+    await node.daemon.crash_looping.wait()
     assert node.monitor.problem == "pyswarm-runtime cannot start: RuntimeError: the store is corrupt"
     (node.paths.root / "fault").unlink()
     await node.until_logged("serving")

@@ -53,10 +53,10 @@ async def test_no_container_gets_a_removed_volume_of_a_service_until_it_is_creat
 
 async def test_a_new_service_starts_afresh_only_if_the_volume_was_removed_on_request(disk: Disk):
     disk.kept.take({"pg": INHERITED})
-    assert disk.required.lost_to("pg") == "db"
+    assert disk.required.affected_service("pg") == "db"
     with pytest.raises(NotFound):
         await disk.commands.remove("pg")
-    assert not disk.required.lost_to("pg")
+    assert not disk.required.affected_service("pg")
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
@@ -70,7 +70,7 @@ async def test_a_removal_does_not_count_for_a_later_volume_of_the_name(disk: Dis
         disk.volumes.create("pg", {})
     disk.volumes.unlink("pg")
     disk.kept.take({"pg": INHERITED})
-    assert disk.required.lost_to("pg") == "db"
+    assert disk.required.affected_service("pg") == "db"
 
 
 def test_a_restarted_agent_keeps_the_requirements_that_it_is_not_sent_again(disk: Disk):
@@ -91,7 +91,7 @@ async def test_a_task_waits_until_its_volume_is_back_or_it_is_stopped(disk: Disk
     monkeypatch.setattr(resources, "LOST_VOLUME_POLL_SECONDS", 0.01)
     disk.kept.take({"pg": OWN})
     mounts = (Mount(MountType.VOLUME, "pg", "/data"),)
-    async with running_agent(disk.paths.root, lost_to=disk.required.lost_to) as node:
+    async with running_agent(disk.paths.root, affected_service=disk.required.affected_service) as node:
         for id in ("stopped", "patient"):
             node.agent.assign(assigned(id, mounts=mounts))
         await eventually(lambda: sum("lost volume pg" in each.message for each in node.agent.statuses().values()) == 2)

@@ -23,7 +23,7 @@ from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import PortConfig, TaskSpec
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.network.updates import NetworkUpdate
 from pyswarm.worker.secrets.payloads import Template
 
@@ -58,12 +58,12 @@ _NETWORK_KINDS: Final = ("place", "network", "mesh")
 
 
 class AssignmentUpdate(Struct, frozen=True):
-    """The content of one assignments message. `unread` maps the id of each unparsable task to the reason."""
+    """The content of one assignments message. `parse_errors` maps the id of each unparsable task to the reason."""
 
     is_complete: bool
     """Whether this is the complete set, so that anything not in it must be removed."""
-    tasks: tuple[Accepted, ...] = ()
-    unread: Mapping[str, str] = {}
+    tasks: tuple[AcceptedTask, ...] = ()
+    parse_errors: Mapping[str, str] = {}
     needs: Mapping[str, Mapping[str, object]] = {}
     """The dependencies, keyed by kind and id."""
     withdrawn: tuple[tuple[str, str], ...] = ()
@@ -72,8 +72,8 @@ class AssignmentUpdate(Struct, frozen=True):
 
 
 def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
-    tasks: list[Accepted] = []
-    unread: dict[str, str] = {}
+    tasks: list[AcceptedTask] = []
+    parse_errors: dict[str, str] = {}
     needs: dict[str, dict[str, object]] = {kind: {} for kind in DEPENDENCY_PARSERS}
     network_updates: dict[str, list[Any]] = {kind: [] for kind in _NETWORK_KINDS}
     for kind, item in _assigned(message):
@@ -81,7 +81,7 @@ def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
             try:
                 tasks.append(_parse_task(item))
             except InvalidArgument as error:
-                unread[item.task.id] = f"{error.message}: this node runs an older version than the managers"
+                parse_errors[item.task.id] = f"{error.message}: this node runs an older version than the managers"
         elif kind in network_updates:
             network_updates[kind].append(item)
         else:
@@ -90,7 +90,7 @@ def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
     return AssignmentUpdate(
         is_complete=is_complete,
         tasks=tuple(tasks),
-        unread=unread,
+        parse_errors=parse_errors,
         needs=needs,
         withdrawn=withdrawn,
         networks=NetworkUpdate(
@@ -128,9 +128,9 @@ def _withdrawn_items(message: pb.AssignmentsMessage) -> Iterable[tuple[str, str]
     yield from ((item.kind, item.id) for item in message.withdrawn)
 
 
-def _parse_task(update: pb.TaskAssignment) -> Accepted:
+def _parse_task(update: pb.TaskAssignment) -> AcceptedTask:
     task = from_message(update.task, Task)
-    return Accepted(
+    return AcceptedTask(
         task=task,
         spec=_parse_spec(update.spec.SerializeToString()),
         ports=tuple(from_message(port, PortConfig) for port in update.ports),

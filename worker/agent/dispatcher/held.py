@@ -35,7 +35,7 @@ class HeldAssignments:
         self._digests.update(digests)
         for accepted in update.tasks:
             self._tasks[accepted.task.id] = accepted.task.state.is_terminal
-        for task_id in update.unread:
+        for task_id in update.parse_errors:
             self._tasks[task_id] = False
         for kind, id in update.withdrawn:
             self._digests.pop(item_key(kind, id), None)

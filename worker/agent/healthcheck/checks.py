@@ -29,7 +29,7 @@ class Checks:
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
-    def exist(self) -> bool:
+    def are_configured(self) -> bool:
         return self._health_config is not None or self._readiness_config is not None
 
     def begin(

@@ -81,7 +81,7 @@ class HealthWatch:
             container is not None
             and self._container.is_running
             and TaskState.STARTING <= state <= TaskState.RUNNING
-            and self._checks.exist
+            and self._checks.are_configured
         ):
             # The journal stores the task's readiness, which is all that is known of a sidecar's health.
             was_ready = self._is_first_run and accepts_connections(self._record.accepted)

@@ -78,7 +78,7 @@ class RelayDialer:
             connection = self._connections[key] = _Connection(channel)
             group.create_task(self._close_when_idle(key, connection), name="relay-connection")
         operations = Operations(
-            self._runtime, allows_privileged=self._allows_privileged, dial_again=partial(self.invite, address)
+            self._runtime, allows_privileged=self._allows_privileged, open_stream=partial(self.invite, address)
         )
         connection.open_streams += 1
         try:

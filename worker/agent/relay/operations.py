@@ -26,15 +26,15 @@ Inputs = AsyncIterator[pb.RelayInput]
 
 
 class Operations:
-    """`dial_again` opens another relayed stream to the same manager, given the stream's id."""
+    """`open_stream` opens another relayed stream to the same manager, given the stream's id."""
 
     def __init__(
-        self, runtime: grpc.aio.Channel, *, allows_privileged: bool, dial_again: Callable[[str], None]
+        self, runtime: grpc.aio.Channel, *, allows_privileged: bool, open_stream: Callable[[str], None]
     ) -> None:
         self._runtime = runtime
         self._stub = runtime_pb2_grpc.RuntimeStub(runtime)
         self._allows_privileged = allows_privileged
-        self._dial_again = dial_again
+        self._dial_again = open_stream
 
     async def perform(self, request: pb.RelayRequest, inputs: Inputs, outbox: Outbox) -> None:
         """Return when the operation is complete. Raises SwarmError."""

@@ -182,7 +182,7 @@ class Sidecar(_Companion):
             is_sidecar=True,
             blocks_start=self.member.companion.blocks_start,
             health=self._checks.health if is_checked else HealthState.STARTING,
-            passes_readiness=self._checks.is_ready if self._checks.exist else self._settling is None,
+            passes_readiness=self._checks.is_ready if self._checks.are_configured else self._settling is None,
             has_failed=self._delay_seconds > 0 or self._stopping is not None,
             is_restarting=is_exit_unhandled or self._delay is not None or self._stopping is not None,
         )
@@ -239,7 +239,9 @@ class Sidecar(_Companion):
 
     def start_status(self) -> tuple[Why, Why]:
         """Return what a starting task waits for, and an error if the sidecar is failing."""
-        reason, error = self._checks.start_status() if self._checks.exist else ("waiting for it to stay up", "")
+        reason, error = (
+            self._checks.start_status() if self._checks.are_configured else ("waiting for it to stay up", "")
+        )
         wait = as_wait(reason)
         wait = replace(wait, args={**wait.args, "what": f"{self.member.label}: {wait.args['what']}"})
         return wait, self._failure or (error and f"{self.member.label}: {error}")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
 from pyswarm.worker.agent.tasks.container import TaskContainer
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.network_request import network_request_of
 from pyswarm.worker.network.port import NetworkPort
 
@@ -16,7 +16,7 @@ _POLL_SECONDS = 1.0
 
 
 async def drain_connections(
-    accepted: Accepted, container: TaskContainer, network: NetworkPort, *, may_wait: Callable[[], bool]
+    accepted: AcceptedTask, container: TaskContainer, network: NetworkPort, *, may_wait: Callable[[], bool]
 ) -> None:
     """Wait for the task's connections to close. The local deadline matters only while the managers are unreachable."""
     request, now = network_request_of(accepted), asyncio.get_running_loop().time

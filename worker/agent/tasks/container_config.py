@@ -15,17 +15,17 @@ from pyswarm.proto.model.resources import GenericResource
 from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount, container_names, switches_of
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.members import TaskMember, members_of
-from pyswarm.worker.network.port import LOOPBACK, Joined
+from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
 
 
 def container_config(
-    accepted: Accepted,
+    accepted: AcceptedTask,
     *,
     node_id: str,
     node: NodeDescription,
-    joined: Joined,
+    joined: JoinedNetwork,
     files: Sequence[Mount] = (),
     member: TaskMember | None = None,
 ) -> pb.ContainerConfig:
@@ -93,7 +93,7 @@ def container_config(
     )
 
 
-def _docker_labels(accepted: Accepted, node_id: str) -> dict[str, str]:
+def _docker_labels(accepted: AcceptedTask, node_id: str) -> dict[str, str]:
     """Return the labels by which scripts, log collectors and monitoring find the containers of a service."""
     task = accepted.task
     return {
@@ -106,7 +106,7 @@ def _docker_labels(accepted: Accepted, node_id: str) -> dict[str, str]:
     }
 
 
-def _extra_hosts(spec: ContainerSpec, hostname: str, joined: Joined) -> list[str]:
+def _extra_hosts(spec: ContainerSpec, hostname: str, joined: JoinedNetwork) -> list[str]:
     """Return the container's hosts entries. `host-gateway` is dropped if the container cannot reach its node."""
     entries = (host.partition(":") for host in spec.extra_hosts)
     hosts = [(name, joined.gateway if address == HOST_GATEWAY else address) for name, _, address in entries]
@@ -122,7 +122,7 @@ def _resource_variables(resources: Sequence[GenericResource]) -> tuple[str, ...]
     return tuple(f"DOCKER_RESOURCE_{kind.upper()}={','.join(names)}" for kind, names in sorted(by_kind.items()))
 
 
-def template_values(accepted: Accepted, node_id: str, node: NodeDescription, address: str = "") -> dict[str, str]:
+def template_values(accepted: AcceptedTask, node_id: str, node: NodeDescription, address: str = "") -> dict[str, str]:
     """Return the values of a task's placeholders. `address` is the task's on its first network, if it has one."""
     task = accepted.task
     node_address = node.data_path.address if node.data_path is not None else ""
@@ -171,7 +171,7 @@ def _expand_mount(mount: Mount, values: Mapping[str, str]) -> Mount:
     )
 
 
-def task_name(accepted: Accepted) -> str:
+def task_name(accepted: AcceptedTask) -> str:
     """Return `service.slot.task`, or with the node instead of the slot for a global service (SwarmKit api/naming)."""
     task = accepted.task
     return f"{accepted.service_name}.{task.slot or task.node_id}.{task.id}"

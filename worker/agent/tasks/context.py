@@ -9,7 +9,7 @@ from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.worker.agent.interfaces import SecretFilesPort, TaskVolumesPort
 from pyswarm.worker.agent.tasks.container_config import template_values
 from pyswarm.worker.agent.tasks.images import Images
-from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.agent.tasks.network_request import network_request_of
 from pyswarm.worker.agent.tasks.wait_reporter import WaitReporter
 from pyswarm.worker.network.port import NetworkPort
@@ -32,10 +32,10 @@ class TaskContext(Struct, frozen=True):
     """The reporters of all tasks that are waiting for something now."""
     acquire_mounts: Callable[[str, Callable[[], None]], str] = lambda _task_id, _wake: ""
     """`WriterGuard.acquire`: returns why a task may not start its container yet, or ""."""
-    lost_to: Callable[[str], str] = lambda _volume: ""
-    """`RequiredVolumes.lost_to`: returns the service whose data has vanished with a volume, or ""."""
+    affected_service: Callable[[str], str] = lambda _volume: ""
+    """`RequiredVolumes.affected_service`: returns the service whose data has vanished with a volume, or ""."""
 
-    def template_values(self, task: Accepted) -> dict[str, str]:
+    def template_values(self, task: AcceptedTask) -> dict[str, str]:
         """Return the placeholder values of a task that has joined its networks, possibly under a previous agent."""
         if addresses := network_request_of(task).addresses:
             return template_values(task, self.node_id, self.node, addresses[0].address)

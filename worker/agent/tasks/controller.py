@@ -27,7 +27,7 @@ from pyswarm.worker.agent.tasks.container import TaskContainer
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.file_updates import FileUpdater
 from pyswarm.worker.agent.tasks.host_ports import choose_host_ports
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.listening import ListenerWatch, until_listening
 from pyswarm.worker.agent.tasks.members import members_of
 from pyswarm.worker.agent.tasks.network_request import drain_delay_seconds, expected_ports, published_ports
@@ -43,7 +43,7 @@ RETRY_SECONDS = 1.0
 
 
 class TaskController:
-    def __init__(self, accepted: Accepted, context: TaskContext, resources: Sequence[TaskResource]) -> None:
+    def __init__(self, accepted: AcceptedTask, context: TaskContext, resources: Sequence[TaskResource]) -> None:
         """`resources` lists every kind of resource that a task may hold on this node, in order."""
         self._context = context
         self._record = TaskRecord(accepted, context)
@@ -94,7 +94,7 @@ class TaskController:
 
     # -- calls from the agent
 
-    def assign(self, assignment: Accepted) -> None:
+    def assign(self, assignment: AcceptedTask) -> None:
         """Apply a new version of the assignment."""
         self._record.update_assignment(assignment)
         # A secret or config may have arrived only now, after a restart of the agent.
@@ -209,7 +209,7 @@ class TaskController:
             case Step.WAIT, None if unready is not None and self._record.state is TaskState.STARTING:
                 self._wait_to_start(*unready.start_status())
                 return False
-            case Step.SHUT, None if unready is not None:
+            case Step.UNPUBLISH, None if unready is not None:
                 await self._mark_not_ready(unready.unready_reason())
             case Step.START_COMPANION, int(index):
                 return await self._start_companion(companions, index)
@@ -232,7 +232,7 @@ class TaskController:
     async def _perform(self, step: Step, checks: Checks, group: asyncio.TaskGroup) -> bool:
         match step:
             case Step.WAIT:
-                if self._record.state is TaskState.STARTING and checks.exist:
+                if self._record.state is TaskState.STARTING and checks.are_configured:
                     self._wait_to_start(*checks.start_status())
                 return False
             case Step.ACCEPT:
@@ -251,10 +251,10 @@ class TaskController:
                 await self._publish_ports()
                 message = ReasonCode.IMAGE_FALLBACK.of(remark=self._remark) if self._remark else "started"
                 self._record_state(TaskState.RUNNING, message)
-            case Step.OPEN:
+            case Step.REPUBLISH:
                 await self._publish_ports()
                 self._record.record_readiness("ready again", is_shut=False, container=self._container.latest)
-            case Step.SHUT:
+            case Step.UNPUBLISH:
                 await self._mark_not_ready(checks.failure_output)
             case Step.UNHEALTHY:
                 await self._stop_unhealthy(checks.failure_output)
@@ -318,7 +318,7 @@ class TaskController:
         return True
 
     async def _start(self, checks: Checks) -> None:
-        has_checks = checks.exist
+        has_checks = checks.are_configured
         if self._record.state < TaskState.STARTING:
             self._record_state(TaskState.STARTING, as_wait(checks.start_status()[0]) if has_checks else "starting")
         exposed = self._health.image.exposed_tcp_ports if self._health.image is not None else ()

@@ -7,7 +7,7 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.spec import replaced_files
 from pyswarm.worker.agent.tasks.container_config import expand_spec
 from pyswarm.worker.agent.tasks.context import TaskContext
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.members import members_of
 
 log = get_logger(__name__)
@@ -22,7 +22,7 @@ class FileUpdater:
         self._signals_due: set[tuple[str, str]] = set()
         """The signals still to be sent for replaced files, as pairs of container id and signal."""
 
-    async def update(self, task: Accepted) -> None:
+    async def update(self, task: AcceptedTask) -> None:
         """Replace outdated files and signal their containers. Raises Unavailable if the caller should retry."""
         if self.may_be_stale:
             self.may_be_stale = False
@@ -40,7 +40,7 @@ class FileUpdater:
                 )
             self._signals_due.discard((container_id, signal))
 
-    async def _replace_files(self, task: Accepted) -> None:
+    async def _replace_files(self, task: AcceptedTask) -> None:
         secrets = self._context.secrets
         for member in members_of(task):
             if replaced_files(member.spec):

@@ -8,14 +8,14 @@ from typing import Final
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.proto.errors import AlreadyExists, ResourceExhausted
 from pyswarm.worker.agent.tasks.context import TaskContext
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.network_request import published_ports
 
 FREE_PORTS: Final = range(32768, 61000)
 """Linux's default ephemeral range, as in Docker. It begins above the ports that managers assign in ingress mode."""
 
 
-async def choose_host_ports(accepted: Accepted, context: TaskContext) -> tuple[int, ...]:
+async def choose_host_ports(accepted: AcceptedTask, context: TaskContext) -> tuple[int, ...]:
     """Return a number for each such port, in order. Raises ResourceExhausted.
 
     The journal reserves the numbers against other tasks, so the caller must record them before it awaits anything.

@@ -35,7 +35,7 @@ _BINARY: int = getattr(os, "O_BINARY", 0)
 """Without it, Windows translates newlines."""
 
 
-class Accepted(Struct, frozen=True, omit_defaults=True):
+class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     """A task as it was assigned, and the status that was reached here (which may not have been reported yet)."""
 
     task: Task
@@ -51,7 +51,7 @@ class Accepted(Struct, frozen=True, omit_defaults=True):
 
 class _Line(Struct, frozen=True, omit_defaults=True):
     id: str
-    accepted: Accepted | None = None
+    accepted: AcceptedTask | None = None
     status: TaskStatus | None = None
 
 
@@ -73,11 +73,11 @@ class Journal:
             self._resume_existing()
         self._syncs = Coalescer(self._sync)
 
-    def load(self) -> list[Accepted]:
+    def load(self) -> list[AcceptedTask]:
         """Return every accepted task, sorted by id."""
         return [self._live[task_id] for task_id in sorted(self._live)]
 
-    def write(self, accepted: Accepted) -> None:
+    def write(self, accepted: AcceptedTask) -> None:
         """Persist a task. Raises OSError if the write fails; the journal then keeps the previous version."""
         stored = self._live.get(accepted.task.id)
         if stored is not None and replace(stored, status=accepted.status) == accepted:
@@ -169,13 +169,13 @@ class Journal:
         self._compacted_size = self._size
 
 
-def _read(path: Path) -> dict[str, Accepted]:
+def _read(path: Path) -> dict[str, AcceptedTask]:
     """Return the tasks in a journal. Unreadable lines are logged.
 
     After a power failure the last lines may be torn or missing; everything that was done based on them is safe to
     repeat.
     """
-    live: dict[str, Accepted] = {}
+    live: dict[str, AcceptedTask] = {}
     if not path_exists(path):
         return live
     decoder = json.Decoder(_Line)

@@ -9,7 +9,7 @@ from pyswarm.common.specs.gpu_reservations import units_by_container
 from pyswarm.proto.model.resources import GenericResource, Resources
 from pyswarm.proto.model.spec import Companion, ContainerSpec, TaskSpec
 from pyswarm.proto.model.states import CompanionKind
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 
 _ID_LENGTH = 25
 """The same length as a task's id."""
@@ -41,7 +41,7 @@ class TaskMember(NamedTuple):
         return f"{'sidecar' if self.is_sidecar else 'init container'} {self.companion.name}"
 
 
-def members_of(accepted: Accepted) -> tuple[TaskMember, ...]:
+def members_of(accepted: AcceptedTask) -> tuple[TaskMember, ...]:
     """Return a task's containers in the order in which they start: the main one is the last."""
     task, spec = accepted.task, accepted.spec
     if not spec.companions:

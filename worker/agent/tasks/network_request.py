@@ -6,7 +6,7 @@ from pyswarm.common.values.ports import with_host_ports
 from pyswarm.proto.model.networks import BUILT_IN, HOST, PROXY_NETWORK_ID
 from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.states import PublishMode
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 
 DRAIN_SECONDS_MIN = 0.1
@@ -16,7 +16,7 @@ ROUTED_DRAIN_SECONDS_MIN = 1.0
 """The proxy sends further requests on a connection for a short time after it has opened it."""
 
 
-def network_request_of(accepted: Accepted) -> NetworkRequest:
+def network_request_of(accepted: AcceptedTask) -> NetworkRequest:
     stored = [network for network in accepted.spec.networks if network.network_id not in BUILT_IN]
     # A task that has ended may have released its addresses.
     addresses = {
@@ -37,7 +37,7 @@ def network_request_of(accepted: Accepted) -> NetworkRequest:
     )
 
 
-def published_ports(accepted: Accepted, mode: PublishMode | None = None) -> list[tuple[str, int, int]]:
+def published_ports(accepted: AcceptedTask, mode: PublishMode | None = None) -> list[tuple[str, int, int]]:
     """Return (protocol, published, target) of each published port, or of those in `mode`; none on the host network."""
     if _built_in(accepted) == HOST:
         return []
@@ -46,14 +46,14 @@ def published_ports(accepted: Accepted, mode: PublishMode | None = None) -> list
     return [(port.protocol, port.published_port, port.target_port) for port in selected]
 
 
-def is_load_balanced(accepted: Accepted) -> bool:
+def is_load_balanced(accepted: AcceptedTask) -> bool:
     """Whether a task gets load-balanced connections, through a virtual IP or the routing mesh."""
     if _built_in(accepted) == HOST:
         return False
     return bool(accepted.task.addresses) or any(p.publish_mode is PublishMode.INGRESS for p in accepted.ports)
 
 
-def drain_delay_seconds(accepted: Accepted) -> float:
+def drain_delay_seconds(accepted: AcceptedTask) -> float:
     """Return the time between a task's last new connection and its stop signal."""
     requested = accepted.spec.container_spec.drain_delay_seconds
     if any(network.network_id == PROXY_NETWORK_ID for network in accepted.spec.networks):
@@ -61,7 +61,7 @@ def drain_delay_seconds(accepted: Accepted) -> float:
     return max(requested, DRAIN_SECONDS_MIN) if is_load_balanced(accepted) else requested
 
 
-def expected_ports(accepted: Accepted, exposed: Collection[int], *, routed: Collection[int] = ()) -> frozenset[int]:
+def expected_ports(accepted: AcceptedTask, exposed: Collection[int], *, routed: Collection[int] = ()) -> frozenset[int]:
     """Return the TCP ports that a load-balanced task may listen on; at least one is expected.
 
     These are the targets of its routes; else those of its published and mapped ports; else the ports that its image
@@ -76,11 +76,11 @@ def expected_ports(accepted: Accepted, exposed: Collection[int], *, routed: Coll
     return frozenset(published + mapped) or frozenset(() if accepted.spec.container_spec.command else exposed)
 
 
-def has_target_ports(accepted: Accepted) -> bool:
+def has_target_ports(accepted: AcceptedTask) -> bool:
     """Whether a task may get connections to a published TCP port or from the proxy."""
     is_routed = any(network.network_id == PROXY_NETWORK_ID for network in accepted.spec.networks)
     return (is_routed or any(port.protocol == "tcp" for port in accepted.ports)) and _built_in(accepted) != HOST
 
 
-def _built_in(accepted: Accepted) -> str:
+def _built_in(accepted: AcceptedTask) -> str:
     return next((network.network_id for network in accepted.spec.networks if network.network_id in BUILT_IN), "")

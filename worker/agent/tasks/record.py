@@ -14,13 +14,13 @@ from pyswarm.proto.model.spec import ContainerSpec, TaskSpec, configs_of, named_
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks.context import TaskContext
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 
 log = get_logger(__name__)
 
 
 class TaskRecord:
-    def __init__(self, accepted: Accepted, context: TaskContext) -> None:
+    def __init__(self, accepted: AcceptedTask, context: TaskContext) -> None:
         self.accepted = accepted
         self._journal = context.journal
         self._report = context.report
@@ -48,7 +48,7 @@ class TaskRecord:
         wait, listeners = self.accepted.task.port_wait, self.status.listeners
         return frozenset(wait.ports).difference(listeners.ports) if wait and listeners else frozenset()
 
-    def update_assignment(self, assignment: Accepted) -> None:
+    def update_assignment(self, assignment: AcceptedTask) -> None:
         """Apply a new version of the assignment. The desired state never moves backwards.
 
         A task's spec never changes either, except for files that are replaced in place.
@@ -154,7 +154,7 @@ def _message_text(state: TaskState, message: Why) -> str:
     return f"{PHASES.get(state, 'starting')}: {message}" if is_wait else str(message)
 
 
-def accepts_connections(accepted: Accepted) -> bool:
+def accepts_connections(accepted: AcceptedTask) -> bool:
     """Whether a task's ports were published when it was last journaled."""
     is_closed = accepted.is_shut or accepted.task.is_draining_connections
     return accepted.status.state is TaskState.RUNNING and not is_closed

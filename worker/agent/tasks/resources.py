@@ -28,11 +28,11 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks.container_config import container_config, expand_spec, template_values
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.images import PulledImage
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.members import TaskMember, members_of
 from pyswarm.worker.agent.tasks.network_request import network_request_of
 from pyswarm.worker.agent.tasks.wait_reporter import WaitReason
-from pyswarm.worker.network.port import Joined
+from pyswarm.worker.network.port import JoinedNetwork
 from pyswarm.worker.volumes.task_storage import add_task_storage, needs_directory
 
 log = get_logger(__name__)
@@ -44,7 +44,7 @@ class Prepared(Struct, frozen=True):
     """What has been prepared so far. The mappings are by container id."""
 
     images: Mapping[str, PulledImage] = {}
-    joined: Joined | None = None
+    joined: JoinedNetwork | None = None
     files: Mapping[str, tuple[Mount, ...]] = {}
     task_directory: str = ""
     containers: Mapping[str, pb.Container] = {}
@@ -61,7 +61,7 @@ class TaskResource(Protocol):
     outlives_task: bool
     """It is retained after the task has ended, until the managers delete the task."""
 
-    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         """Add this resource to what has been prepared so far. Raises SwarmError or OSError if it is unavailable."""
 
     async def release(self, task_id: str) -> None:
@@ -77,7 +77,7 @@ class ImageResource:
     def __init__(self, context: TaskContext) -> None:
         self._images = context.images
 
-    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         pulled: dict[str, PulledImage] = {}
         for member in members_of(task):
             if member.spec.image not in pulled:
@@ -107,7 +107,7 @@ class NodePolicyCheck:
     def __init__(self, context: TaskContext) -> None:
         self._node = context.node
 
-    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         node = self._node
         for member in members_of(task):
             privileges = privileges_of(member.spec)
@@ -131,13 +131,13 @@ class LostVolumeCheck:
     def __init__(self, context: TaskContext) -> None:
         self._context = context
 
-    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         context = self._context
         if not (mounts := list(filter(is_node_local_volume, mounts_of(task.spec)))):
             return prepared
         values = template_values(task, context.node_id, context.node)
         names = sorted(filter(is_volume_name, {render_placeholders(mount.source, values) for mount in mounts}))
-        while lost := list(filter(context.lost_to, names)):
+        while lost := list(filter(context.affected_service, names)):
             node, service = context.node.hostname, task.service_name
             prepared.report_wait(ReasonCode.LOST_VOLUMES.of(volumes=",".join(lost), node=node, service=service))
             await asyncio.sleep(LOST_VOLUME_POLL_SECONDS)
@@ -154,7 +154,7 @@ class NetworkResource:
     def __init__(self, context: TaskContext) -> None:
         self._network = context.network
 
-    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         prepared.report_wait("setting up its networks")
         return replace(prepared, joined=await self._network.join(network_request_of(task)))
 
@@ -171,7 +171,7 @@ class FilesResource:
     def __init__(self, context: TaskContext) -> None:
         self._context = context
 
-    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         assert prepared.joined is not None, "templates may use the task's address"
         files = {}
         for member in members_of(task):
@@ -197,7 +197,7 @@ class TaskVolumesResource:
     def __init__(self, context: TaskContext) -> None:
         self._context = context
 
-    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         if not needs_directory(task.spec):
             return prepared
         prepared.report_wait("creating its task volumes")
@@ -218,7 +218,7 @@ class ContainerResource:
     def __init__(self, context: TaskContext) -> None:
         self._context = context
 
-    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         containers = {}
         for member in members_of(task):
             with with_companion_in_errors(member):
@@ -227,7 +227,7 @@ class ContainerResource:
                 containers[member.id] = await self._context.runtime.create(member.id, config)
         return replace(prepared, containers=containers)
 
-    def _config(self, task: Accepted, member: TaskMember, prepared: Prepared) -> pb.ContainerConfig:
+    def _config(self, task: AcceptedTask, member: TaskMember, prepared: Prepared) -> pb.ContainerConfig:
         assert prepared.joined is not None, "a container joins its task's network"
         context, image, files = self._context, prepared.images[member.id], prepared.files.get(member.id, ())
         config = container_config(
@@ -305,7 +305,7 @@ class TaskResources:
         """Whether any of these must be released when the task ends."""
         self._waiting: asyncio.Timeout | None = None
 
-    async def prepare(self, task: Accepted, report_wait: Callable[[WaitReason], None]) -> Prepared | None:
+    async def prepare(self, task: AcceptedTask, report_wait: Callable[[WaitReason], None]) -> Prepared | None:
         """Prepare all resources; return None if that was cancelled."""
         prepared = Prepared(report_wait=report_wait)
         for number, resource in enumerate(self._kinds, start=1):

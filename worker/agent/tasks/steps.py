@@ -17,8 +17,8 @@ class Step(Enum):
     PREPARE = "prepare"
     START = "start"
     RUN = "report RUNNING and publish its ports"
-    OPEN = "publish its ports again"
-    SHUT = "unpublish its ports until it is ready again"
+    REPUBLISH = "publish its ports again"
+    UNPUBLISH = "unpublish its ports until it is ready again"
     UNHEALTHY = "stop the unhealthy container"
     RECORD_EXIT = "record the container's exit"
     LOST = "record that the container is gone"
@@ -77,7 +77,7 @@ def next_step(
         return Step.UNHEALTHY
     if is_ready == is_open:
         return Step.WAIT
-    return Step.OPEN if is_ready else Step.SHUT
+    return Step.REPUBLISH if is_ready else Step.UNPUBLISH
 
 
 def _starting_step(health: HealthState, *, is_ready: bool) -> Step:

@@ -16,7 +16,7 @@ from pyswarm.proto.model.spec import Mount, mounts_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks.container_config import template_values
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 
 
 class WriterGuard:
@@ -53,7 +53,7 @@ class WriterGuard:
         self._activate(waiter)
         return ""
 
-    def assign(self, accepted: Accepted) -> None:
+    def assign(self, accepted: AcceptedTask) -> None:
         """Record a new task, or a new desired state of a known one."""
         task, mounts = accepted.task, mounts_of(accepted.spec)
         if mounts and (claims := claims_of(mounts, template_values(accepted, self._node_id, self._node))):

@@ -40,7 +40,7 @@ SIGNAL_SECONDS: Final = 5.0
 _STATE_EVENTS: Final = ("create", "start", "pause", "unpause", "oom", "kill", "die", "rename", "destroy")
 
 
-class Inspected(NamedTuple):
+class InspectedContainer(NamedTuple):
     container: pb.Container
     json: JsonObject
 
@@ -72,12 +72,12 @@ class OwnContainers:
         self.signalled_at.pop(container_id, None)
         self._foreign_signals.pop(container_id, None)
 
-    async def get(self, container_id: str) -> Inspected:
+    async def get(self, container_id: str) -> InspectedContainer:
         if (inspected := await self.find(container_id)) is None:
             raise NotFound(f"no such container: {container_id}")
         return inspected
 
-    async def find(self, container_id: str) -> Inspected | None:
+    async def find(self, container_id: str) -> InspectedContainer | None:
         try:
             inspection = await self._inspect(container_id)
         except NotFound:
@@ -92,7 +92,7 @@ class OwnContainers:
         for reported in self._watches.values():
             # The caller has now seen the container, so a watch must report its removal even if it never saw it.
             reported.setdefault(container_id, pb.Container(id=container_id))
-        return Inspected(container, inspection)
+        return InspectedContainer(container, inspection)
 
     async def _inspect(self, container_id: str) -> JsonObject:
         """The Engine lists and removes a container that has lost its writable layer, but never inspects it again.

@@ -8,7 +8,7 @@ import math
 from collections.abc import Sequence
 from typing import Any, Final
 
-from pyswarm.common.docker_api.container_body.limits import RATES, TUNED, memory_and_swap
+from pyswarm.common.docker_api.container_body.limits import RATES, TUNING_FIELDS, memory_and_swap
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.log_settings import JSON_FILE, LogSettings
 from pyswarm.proto.codec.messages import from_message
@@ -30,7 +30,7 @@ DEFAULT_PIDS: Final = 4096
 """The process limit of pyswarm's own runtime."""
 
 _DISCARDABLE: Final = (
-    *TUNED,
+    *TUNING_FIELDS,
     *RATES,
     *"Memory CpusetCpus CpusetMems MemorySwappiness OomKillDisable BlkioWeightDevice".split(),  # noqa: SIM905
 )
@@ -106,7 +106,7 @@ def _log_config(driver: types_pb2.LogDriver, engine: EngineInfo) -> Json:
         # The Engine has no value for "unlimited", and rejects rotation options without a size.
         options = {key: text for key, text in options.items() if key not in ("max-size", "max-file", "compress")}
     elif name == JSON_FILE:
-        options = {"max-size": str(LogSettings.largest_file_bytes), "max-file": str(LogSettings.most_files), **options}
+        options = {"max-size": str(LogSettings.max_file_bytes), "max-file": str(LogSettings.max_files), **options}
     return {"Type": name, "Config": options}
 
 
@@ -175,7 +175,7 @@ def _confinement(confinement: types_pb2.Confinement, *, new_privileges: bool) ->
 def _tuning(tuning: types_pb2.Tuning) -> Json:
     devices = tuning.device_limits
     return {
-        **{name: getattr(tuning, field) for name, field in TUNED.items()},
+        **{name: getattr(tuning, field) for name, field in TUNING_FIELDS.items()},
         "CpusetCpus": tuning.cpuset_cpus,
         "CpusetMems": tuning.cpuset_mems,
         "CgroupParent": tuning.cgroup_parent,

@@ -12,7 +12,7 @@ from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.docker.engine.client import EngineClient
-from pyswarm.worker.docker.engine.containers import Inspected
+from pyswarm.worker.docker.engine.containers import InspectedContainer
 from pyswarm.worker.docker.engine.errors import ENGINE_LOG_REMEDY
 from pyswarm.worker.docker.engine.streams import Demultiplexer
 from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult
@@ -33,7 +33,7 @@ class EngineExecs:
     def forget(self, container_id: str) -> None:
         self._hanging.pop(container_id, None)
 
-    async def execute(self, target: Inspected, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
+    async def execute(self, target: InspectedContainer, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
         """Raises Unavailable, rather than reporting a timeout, if the Engine itself caused the delay."""
         container_id, command = target.container.id, tuple(args)
         if target.container.state != pb.CONTAINER_RUNNING:

@@ -105,7 +105,7 @@ def parse_image(inspection: JsonObject) -> pb.Image:
     config = inspection.inner("Config")
     health = config.inner("Healthcheck")
     ports = (port.partition("/") for port in config.by_key("ExposedPorts"))
-    tcp_ports = (whole_number(number, most=65535) for number, _, protocol in ports if protocol in ("", "tcp"))
+    tcp_ports = (whole_number(number, maximum=65535) for number, _, protocol in ports if protocol in ("", "tcp"))
     return pb.Image(
         id=inspection.text("Id"),
         digest=next(iter(inspection.texts("RepoDigests")), "").partition("@")[2],

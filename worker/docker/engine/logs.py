@@ -12,7 +12,7 @@ from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 from pyswarm.worker.docker.engine.client import EngineClient
-from pyswarm.worker.docker.engine.containers import Inspected, OwnContainers
+from pyswarm.worker.docker.engine.containers import InspectedContainer, OwnContainers
 from pyswarm.worker.docker.engine.errors import ENGINE_LOG_REMEDY, EngineConflict
 from pyswarm.worker.docker.engine.streams import LogDecoder
 
@@ -63,7 +63,7 @@ async def read_logs(
 
 
 async def _request_log(
-    client: EngineClient, target: Inspected, *, follow: bool, tail: int, since: float, until: float
+    client: EngineClient, target: InspectedContainer, *, follow: bool, tail: int, since: float, until: float
 ) -> AsyncIterator[pb.LogRecord]:
     query = dict.fromkeys(("stdout", "stderr", "timestamps", "details", *(["follow"] if follow else [])), "1")
     query["tail"] = "all" if tail < 0 else str(tail)

@@ -16,7 +16,7 @@ from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.docker.engine.client import EngineClient
-from pyswarm.worker.docker.engine.containers import Inspected, OwnContainers, inspect_by_name
+from pyswarm.worker.docker.engine.containers import InspectedContainer, OwnContainers, inspect_by_name
 from pyswarm.worker.docker.engine.create_request import (
     Json,
     PortBinding,
@@ -129,7 +129,7 @@ class EngineRuntime:
             )
         return target.container
 
-    async def _create(self, container_id: str, request: Json) -> Inspected:
+    async def _create(self, container_id: str, request: Json) -> InspectedContainer:
         try:
             response = await self._client.call(
                 "POST",
@@ -145,7 +145,7 @@ class EngineRuntime:
             log.warning("Docker Engine warns about a container", container=container_id, warning=warning)
         return await self._own.get(container_id)
 
-    async def _after_name_conflict(self, container_id: str, conflict: EngineConflict) -> Inspected:
+    async def _after_name_conflict(self, container_id: str, conflict: EngineConflict) -> InspectedContainer:
         """The name may be held by an earlier request of this node, which the Engine is still working on."""
         try:
             await inspect_by_name(self._client, container_id)

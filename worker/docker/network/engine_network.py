@@ -15,7 +15,7 @@ from pyswarm.proto.model.spec import HOST_GATEWAY
 from pyswarm.worker.docker.network.addresses import AddressLookup, TaskAddresses
 from pyswarm.worker.docker.network.relay import IngressRelay, bind_port, open_connection
 from pyswarm.worker.network.container_links import NetworkRequest, Ports
-from pyswarm.worker.network.port import LOOPBACK, Joined
+from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
 from pyswarm.worker.network.updates import NetworkUpdate
 
 _LISTEN_PROBE_SECONDS = 0.25
@@ -54,7 +54,7 @@ class EngineNetwork:
     def take(self, update: NetworkUpdate) -> None:
         """Ignore the update: this node is on no cluster network and forwards to no other node."""
 
-    async def in_force(self) -> None:
+    async def wait_until_applied(self) -> None:
         """Return at once, because this node applies no network updates."""
 
     def routed_ports(self, _service_id: str, /) -> Collection[int]:
@@ -69,7 +69,7 @@ class EngineNetwork:
 
     # -- tasks
 
-    async def join(self, request: NetworkRequest) -> Joined:
+    async def join(self, request: NetworkRequest) -> JoinedNetwork:
         """Return no address: the Engine assigns one when the container starts, and resolves `host-gateway` itself."""
         if request.addresses:
             raise FailedPrecondition(
@@ -78,8 +78,8 @@ class EngineNetwork:
             )
         self._register(request)
         if request.built_in == HOST:
-            return Joined(HOST, gateway=LOOPBACK)
-        return Joined(NONE) if request.built_in == NONE else Joined("", gateway=HOST_GATEWAY)
+            return JoinedNetwork(HOST, gateway=LOOPBACK)
+        return JoinedNetwork(NONE) if request.built_in == NONE else JoinedNetwork("", gateway=HOST_GATEWAY)
 
     async def leave(self, task_id: str) -> None:
         await self._relay.remove(task_id)

@@ -19,7 +19,7 @@ from pyswarm.worker.network.datapath import keys
 from pyswarm.worker.network.datapath import wireguard_messages as messages
 from pyswarm.worker.network.datapath.wireguard_messages import WireGuardDevice, WireGuardPeer
 from pyswarm.worker.network.kernel import namespaces, netlink
-from pyswarm.worker.network.rtnetlink import GONE, Link, Route, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink import NOT_FOUND, Link, Route, RtnetlinkSocket
 from pyswarm.worker.network.tunnel_addressing import tunnel_address
 from pyswarm.worker.network.views import Delta
 
@@ -82,7 +82,7 @@ class WireGuard:
         self._target = None
         if namespaces.is_pinned(namespace):
             with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
-                rtnl.execute([rtnetlink.del_link(DEVICE)], accept=GONE)
+                rtnl.execute([rtnetlink.del_link(DEVICE)], accept=NOT_FOUND)
 
     def close(self) -> None:
         """Stop following changes. The device stays."""

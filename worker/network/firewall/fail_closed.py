@@ -13,7 +13,7 @@ from collections.abc import Collection
 
 from pyswarm.worker.network.host.plan import HAIRPIN_PRIORITY
 from pyswarm.worker.network.kernel.netlink import nested, text
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Request, RtnetlinkSocket, wire
+from pyswarm.worker.network.rtnetlink import EXISTS, NOT_FOUND, Request, RtnetlinkSocket, wire
 
 NAME = "pyswarm_firewall"
 
@@ -65,7 +65,7 @@ class FailClosedFilter:
 
 def detach(connection: RtnetlinkSocket, ifindex: int) -> None:
     """Remove the filter if it exists. Without a clsact qdisc the kernel answers EINVAL."""
-    connection.execute([(_RTM_DELTFILTER, 0, _filter(ifindex))], accept=(*GONE, errno.EINVAL))
+    connection.execute([(_RTM_DELTFILTER, 0, _filter(ifindex))], accept=(*NOT_FOUND, errno.EINVAL))
 
 
 def _filter(ifindex: int) -> bytes:

@@ -68,7 +68,7 @@ def _drain(monitor: socket.socket) -> bool:
     is_deleted = False
     while True:
         try:
-            datagram = monitor.recv(netfilter.ANSWER_BYTES)
+            datagram = monitor.recv(netfilter.RESPONSE_BYTES)
         except BlockingIOError:
             return is_deleted
         except OSError as error:

@@ -4,7 +4,7 @@ Each change appends a line: rewriting and renaming the file forces a flush, whic
 The file is never synced, since a machine crash destroys the tasks' namespaces too.
 
 A line is a JSON object of addresses by task id, with null for a removed task. A task with non-default options has a
-pair instead: the address, which may be "", and the `Joining`. Standalone containers have their own files.
+pair instead: the address, which may be "", and the `AttachOptions`. Standalone containers have their own files.
 """
 
 import errno
@@ -17,14 +17,14 @@ from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.log import get_logger
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values.standalone_ids import is_standalone_id
-from pyswarm.worker.network.host.joining import PLAIN, Joining
+from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
 
 log = get_logger(__name__)
 
 LINES_MAX = 10_000
 """The file is compacted after this many changes."""
 
-_Entry = str | tuple[str, Joining]
+_Entry = str | tuple[str, AttachOptions]
 
 
 class Addresses:
@@ -45,14 +45,14 @@ class Addresses:
             log.warning("failed to compact the address file; appending to it", file=file, reason=error)
             self._file = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
 
-    def joining_of(self, task_id: str) -> Joining:
+    def options_of(self, task_id: str) -> AttachOptions:
         """Return a task's attachment options, or the defaults for an unknown task."""
         entry = self._entries.get(task_id, "")
-        return PLAIN if isinstance(entry, str) else entry[1]
+        return DEFAULT_OPTIONS if isinstance(entry, str) else entry[1]
 
-    def assign(self, task_id: str, address: str, joining: Joining = PLAIN) -> None:
+    def assign(self, task_id: str, address: str, joining: AttachOptions = DEFAULT_OPTIONS) -> None:
         """Raises OSError if the write fails; the address is then not assigned."""
-        entry = address if joining == PLAIN else (address, joining)
+        entry = address if joining == DEFAULT_OPTIONS else (address, joining)
         self._append(task_id, entry)
         self.held[task_id], self._entries[task_id] = address, entry
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from pyswarm.common.log import get_logger
 from pyswarm.worker.network.container_ends import ContainerEnd
 from pyswarm.worker.network.host.ipam import SUBNETS, choose_subnet, gateway_of
-from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.host.links import Links, container_link_state, create_empty_namespace
 from pyswarm.worker.network.host.plan import BRIDGE, host_link
 from pyswarm.worker.network.host.veth_repair import VethRepair
@@ -69,7 +69,7 @@ class Bridge:
             self._links.ensure_ipv6()
             self._has_ipv6 = True
 
-    def attach(self, task_id: str, address: str, joining: Joining) -> None:
+    def attach(self, task_id: str, address: str, joining: AttachOptions) -> None:
         """Create a task's namespace and its veth pair to the bridge; idempotent."""
         namespace = self._directory / task_id
         if not joining.link:
@@ -80,7 +80,7 @@ class Bridge:
         self._links.create_veth(host_link(task_id), namespace, address, subnet.prefixlen, gateway_of(subnet), joining)
         self.veths.adopt(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
 
-    def adopt(self, task_id: str, address: str, joining: Joining) -> None:
+    def adopt(self, task_id: str, address: str, joining: AttachOptions) -> None:
         """Maintain the veth pair that a previous worker created, unless the machine has been rebooted since."""
         namespace = self._directory / task_id
         subnet = self.subnet_of(address) if address else None
@@ -136,7 +136,7 @@ class Veth(NamedTuple):
     address: str
     prefix_length: int
     gateway: str
-    joining: Joining
+    joining: AttachOptions
 
     @property
     def name(self) -> str:

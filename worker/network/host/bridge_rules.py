@@ -15,7 +15,7 @@ from pyswarm.worker.network.host import isolation, plan, ports
 from pyswarm.worker.network.host.forwarding import OtherFirewalls
 from pyswarm.worker.network.host.isolation import IsolatedContainer
 from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, Family
-from pyswarm.worker.network.host.ports import Opened, OpenPorts
+from pyswarm.worker.network.host.ports import OpenPorts, PortTargets
 from pyswarm.worker.network.kernel import dumps, scripts
 from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.kernel.scripts import Table
@@ -44,7 +44,7 @@ class BridgeRules:
         self._needs_rewrite = True
         self._rule_counts = dumps.RuleCounts()
 
-    def start(self, opened: Opened, isolated: Mapping[str, IsolatedContainer], *, has_ipv6: bool) -> None:
+    def start(self, opened: PortTargets, isolated: Mapping[str, IsolatedContainer], *, has_ipv6: bool) -> None:
         """Replace the previous worker's rules with ones for the same ports, so that no traffic is interrupted."""
         self.open_ports.change(removed=frozenset(), added=opened)
         self._isolated, self._has_isolation = dict(isolated), bool(isolated)
@@ -59,7 +59,7 @@ class BridgeRules:
             self._other_firewalls.add_rules(self.families)
             self.rewrite()
 
-    def change_ports(self, *, removed: Opened, added: Opened) -> None:
+    def change_ports(self, *, removed: PortTargets, added: PortTargets) -> None:
         self._change(partial(self._filter.run, self.open_ports.change(removed=removed, added=added)))
 
     def set_isolation(self, task_id: str, isolated: IsolatedContainer | None) -> None:

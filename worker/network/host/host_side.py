@@ -18,16 +18,16 @@ from pyswarm.worker.network.host import isolation, listeners, sysctls
 from pyswarm.worker.network.host.bridge import Bridge
 from pyswarm.worker.network.host.bridge_rules import BridgeRules
 from pyswarm.worker.network.host.isolation import IsolatedContainer
-from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.host.plan import (
     FAMILIES,
-    FORMER_GATEWAYS_LINK,
     IPV4,
+    LEGACY_GATEWAYS_LINK,
     LOCAL_BRIDGE_GROUP,
     LOCAL_BRIDGES_TABLE,
     host_link,
 )
-from pyswarm.worker.network.host.ports import Opened, Port, opened, table_of
+from pyswarm.worker.network.host.ports import Port, PortTargets, opened, table_of
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
 from pyswarm.worker.network.kernel import dumps
 from pyswarm.worker.network.kernel.nft_monitor import MonitoredPacketFilter
@@ -43,7 +43,7 @@ from pyswarm.worker.network.standalone.sandbox import Sandbox
 if TYPE_CHECKING:
     from pyswarm.worker.network.local_bridges.local_bridges import LocalBridges
 
-_NO_PORTS: Opened = frozenset()
+_NO_PORTS: PortTargets = frozenset()
 _BRIDGE_TABLES = (*map(table_of, FAMILIES), *isolation.TABLES)
 
 
@@ -59,20 +59,20 @@ class HostSettings(NamedTuple):
     overlay_namespace: Path
 
 
-class Member(NamedTuple):
+class AttachedTask(NamedTuple):
     """An attached task. `address` is "" if it has no link."""
 
     address: str
-    joining: Joining
+    joining: AttachOptions
 
-    def opens(self, ports: Ports) -> Opened:
+    def port_targets(self, ports: Ports) -> PortTargets:
         return opened(ports, self.address, has_ipv6=self.joining.has_ipv6) if self.address else _NO_PORTS
 
     def isolation(self, task_id: str) -> IsolatedContainer | None:
         if not self.joining.is_isolated:
             return None
         joining = self.joining
-        return isolation.checked(
+        return isolation.validate(
             IsolatedContainer(host_link(task_id), self.address, joining.may_call_out, joining.hardware_address)
         )
 
@@ -98,9 +98,9 @@ class HostSide:
         self.host_access = HostAccess(self._filter, self._flows, self._firewall)
         self._settings = settings
         self._local_bridges: LocalBridges | None = None
-        self._opened: dict[str, Opened] = {}
+        self._opened: dict[str, PortTargets] = {}
         self._data_address = settings.data_path.address
-        self._last_opened: dict[str, Opened] = {}
+        self._last_opened: dict[str, PortTargets] = {}
         """Kept until the task is detached, because connections to it outlast its open ports."""
         self._checked_generation = 0
         """The generation of the host's ruleset that is known to let containers' packets through."""
@@ -121,7 +121,7 @@ class HostSide:
             )
         return self._local_bridges
 
-    def start(self, members: Mapping[str, Member], ports: Mapping[str, Ports]) -> None:
+    def start(self, members: Mapping[str, AttachedTask], ports: Mapping[str, Ports]) -> None:
         """Take over the previous worker's tasks and their open ports."""
         self._firewall.converge(self.bridge.subnets)
         has_kernel_ipv6 = sysctls.has_ipv6()  # the machine may since have booted without IPv6
@@ -129,7 +129,9 @@ class HostSide:
         has_ipv6 = any(member.address and member.joining.has_ipv6 for member in members.values())
         if has_ipv6:
             self.bridge.ensure_ipv6()
-        self._opened = {task_id: members[task_id].opens(ports[task_id]) for task_id in members.keys() & ports.keys()}
+        self._opened = {
+            task_id: members[task_id].port_targets(ports[task_id]) for task_id in members.keys() & ports.keys()
+        }
         self._last_opened = dict(self._opened)
         isolated = {task_id: rules for task_id, member in members.items() if (rules := member.isolation(task_id))}
         self._rules.start(_NO_PORTS.union(*self._opened.values()), isolated, has_ipv6=has_ipv6)
@@ -140,11 +142,14 @@ class HostSide:
 
     def start_standalone(self, sandboxes: Collection[Sandbox]) -> None:
         """Take over the local bridges and the published ports of these standalone containers."""
-        if any(link.is_of_node for sandbox in sandboxes for link in sandbox.attachments) or _has_local_network_state():
+        if (
+            any(link.is_node_local for sandbox in sandboxes for link in sandbox.attachments)
+            or _has_local_network_state()
+        ):
             self.local_bridges.start(sandboxes)
         self.host_access.start({sandbox.id: access_of(sandbox) for sandbox in sandboxes})
 
-    def attach(self, task_id: str, member: Member, *, is_changed: bool) -> None:
+    def attach(self, task_id: str, member: AttachedTask, *, is_changed: bool) -> None:
         """Attach a task, isolated from the first packet on. `is_changed`: it may currently be attached differently."""
         if is_changed:
             self.bridge.delete_veth(task_id)
@@ -160,7 +165,7 @@ class HostSide:
             if not self._rules.open_ports.targets(Port(IPV4, protocol, number)):
                 listeners.probe(protocol, number)
 
-    def open(self, task_id: str, desired: Opened) -> None:
+    def open(self, task_id: str, desired: PortTargets) -> None:
         """Set a task's open ports to exactly these."""
         previous = self._opened.pop(task_id, _NO_PORTS)
         if desired:
@@ -259,5 +264,5 @@ def _has_local_network_state() -> bool:
     """Whether a previous worker left links or rules of local networks in the kernel."""
     with RtnetlinkSocket() as rtnl:
         links = rtnl.links()
-    has_links = any(link.group == LOCAL_BRIDGE_GROUP or link.name == FORMER_GATEWAYS_LINK for link in links)
+    has_links = any(link.group == LOCAL_BRIDGE_GROUP or link.name == LEGACY_GATEWAYS_LINK for link in links)
     return has_links or LOCAL_BRIDGES_TABLE in dumps.tables()

@@ -118,7 +118,7 @@ class IsolatedContainer(NamedTuple):
     hardware_address: str = ""
 
 
-def checked(container: IsolatedContainer) -> IsolatedContainer:
+def validate(container: IsolatedContainer) -> IsolatedContainer:
     """Raises InvalidArgument for a link name that is unsafe in an nftables script."""
     if not _LINK_NAME.fullmatch(container.link):
         raise InvalidArgument(

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 
-class Joining(Struct, frozen=True, omit_defaults=True):
+class AttachOptions(Struct, frozen=True, omit_defaults=True):
     """`link` names the container's link to the gateway. If it is "", the container has only loopback.
 
     With `is_apart`, it reaches the node's other containers only at published ports. Without `may_call_out`, it cannot
@@ -22,5 +22,5 @@ class Joining(Struct, frozen=True, omit_defaults=True):
         return bool(self.link) and (self.is_apart or not self.may_call_out)
 
 
-PLAIN = Joining()
+DEFAULT_OPTIONS = AttachOptions()
 """The attachment of a container without networks."""

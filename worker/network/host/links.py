@@ -14,16 +14,16 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.host import sysctls
 from pyswarm.worker.network.host.ipam import GATEWAY6, SUBNET6, address6_of
-from pyswarm.worker.network.host.joining import PLAIN, Joining
+from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
 from pyswarm.worker.network.host.plan import BRIDGE, hardware_address_of
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.kernel.routes import default_route_links
 from pyswarm.worker.network.link_state import ETHERNET_MTU, LinkState, prefix_route, restore_link, setup_requests
 from pyswarm.worker.network.rtnetlink import (
     EXISTS,
-    GONE,
     LOCAL_TABLE,
     LOOPBACK_INDEX,
+    NOT_FOUND,
     Link,
     Request,
     RetiredLinks,
@@ -123,20 +123,20 @@ class Links:
         if restored:
             resize = rtnetlink.set_link(name, mtu=max(link.mtu, ETHERNET_MTU))
             requests = [resize, *_port_requests(name, bridge), rtnetlink.port_isolated(name, is_isolated=False)]
-            self.rtnl.execute(requests, accept=GONE)
+            self.rtnl.execute(requests, accept=NOT_FOUND)
         return restored
 
     def delete_inner_end(self, namespace: Path) -> None:
         """Delete a container's end of its veth pair, which is still there if the host end was renamed or moved."""
         with namespaces.visit(namespace, RtnetlinkSocket) as rtnl:
             ends = [link.name for link in rtnl.links() if link.ifindex == _INNER_INDEX and link.kind == "veth"]
-            rtnl.execute(list(map(rtnetlink.del_link, ends)), accept=GONE)
+            rtnl.execute(list(map(rtnetlink.del_link, ends)), accept=NOT_FOUND)
 
     def add_bridge_ports(self, names: Iterable[str]) -> None:
         """Add these links to the bridge, skipping those that do not exist."""
         bridge, existing = socket.if_nametoindex(BRIDGE), {link.name for link in self.rtnl.links()}
         for name in existing.intersection(names):
-            self.rtnl.execute(_port_requests(name, bridge), accept=GONE)
+            self.rtnl.execute(_port_requests(name, bridge), accept=NOT_FOUND)
 
     def remove_bridge_address(self, address: str, prefix_length: int) -> None:
         """Remove an address from the node's bridge, with the route to its subnet."""
@@ -144,7 +144,13 @@ class Links:
         self.rtnl.execute([rtnetlink.del_address(index, address, prefix_length)], accept=(errno.EADDRNOTAVAIL,))
 
     def create_veth(
-        self, name: str, namespace: Path, address: str, prefix_length: int, gateway: str, joining: Joining = PLAIN
+        self,
+        name: str,
+        namespace: Path,
+        address: str,
+        prefix_length: int,
+        gateway: str,
+        joining: AttachOptions = DEFAULT_OPTIONS,
     ) -> None:
         """Create a namespace and connect it to the bridge with a veth pair, whose inner end gets `address`.
 
@@ -168,7 +174,7 @@ class Links:
             self.rtnl.execute(_port_requests(name, bridge))
             # The address's previous owner may have had another hardware address.
             stale_neighbour = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
-            self.rtnl.execute([rtnetlink.del_neighbour(stale_neighbour)], accept=GONE)
+            self.rtnl.execute([rtnetlink.del_neighbour(stale_neighbour)], accept=NOT_FOUND)
             await_carrier((rtnl, joining.link), (self.rtnl, name), (self.rtnl, BRIDGE))
             if joining.has_ipv6:
                 await_ipv6_address(rtnl, address6_of(address))
@@ -177,10 +183,10 @@ class Links:
 
     def delete(self, name: str) -> None:
         """Delete a link and its peer, if it exists."""
-        self.rtnl.execute([rtnetlink.del_link(name)], accept=GONE)
+        self.rtnl.execute([rtnetlink.del_link(name)], accept=NOT_FOUND)
 
 
-def container_link_state(address: str, prefix_length: int, gateway: str, joining: Joining) -> LinkState:
+def container_link_state(address: str, prefix_length: int, gateway: str, joining: AttachOptions) -> LinkState:
     """Return the desired state of a container's link to the bridge."""
     addresses = [(address, prefix_length)]
     routes = [_subnet_route(address, prefix_length), Route("0.0.0.0", 0, gateway=gateway)]

@@ -16,7 +16,7 @@ BRIDGE = "pyswarm0"
 MESH = "pswmesh"
 HOST_LINK_PREFIX = "psw"
 
-FORMER_GATEWAYS_LINK = "pswlocal"
+LEGACY_GATEWAYS_LINK = "pswlocal"
 """Earlier releases kept the gateways of local networks on it."""
 
 LOCAL_BRIDGES_TABLE = Table("inet", "pyswarm_bridges")
@@ -32,7 +32,7 @@ class Family(NamedTuple):
 
     nft_name: str
     address_type: str
-    is_published_at: str
+    local_address_match: str
 
 
 IPV4 = Family("ip", "ipv4_addr", "fib daddr type local")
@@ -60,12 +60,12 @@ def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = 
   chain prerouting {{
     type nat hook prerouting priority dstnat; policy accept;
 {_dns_redirect_rule(resolver, subnets) if resolver and is_ipv4 else ""}\
-    {family.is_published_at} goto deal
+    {family.local_address_match} goto deal
     iifname "{MESH}" goto deal
   }}
   chain output {{
     type nat hook output priority -100; policy accept;
-    {family.is_published_at} goto deal
+    {family.local_address_match} goto deal
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;

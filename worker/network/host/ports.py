@@ -46,7 +46,7 @@ class Target(NamedTuple):
     port: int
 
 
-Opened = frozenset[tuple[Port, Target]]
+PortTargets = frozenset[tuple[Port, Target]]
 
 
 def check_ports(ports: Ports) -> None:
@@ -59,7 +59,7 @@ def check_ports(ports: Ports) -> None:
             )
 
 
-def opened(ports: Ports, address: str, *, has_ipv6: bool) -> Opened:
+def opened(ports: Ports, address: str, *, has_ipv6: bool) -> PortTargets:
     """Return the targets for the ports of a task at `address` on the bridge."""
     return frozenset(
         (Port(family, protocol, published), Target(address if family == IPV4 else address6_of(address), target))
@@ -102,7 +102,7 @@ class OpenPorts:
         """Return how many tasks each port has."""
         return {port: len(targets) for port, targets in self._targets.items()}
 
-    def change(self, *, removed: Opened, added: Opened) -> str:
+    def change(self, *, removed: PortTargets, added: PortTargets) -> str:
         """Remove and add targets, and return the script that applies the same change to the tables."""
         old_targets = {port: self.targets(port) for port, _ in sorted(removed | added)}
         for port, target in removed:

@@ -11,7 +11,7 @@ from ipaddress import IPv4Network
 
 from pyswarm.worker.network.host import listeners
 from pyswarm.worker.network.host.plan import IPV4, Family
-from pyswarm.worker.network.host.ports import Opened, OpenPorts, Port, Target, is_stale
+from pyswarm.worker.network.host.ports import OpenPorts, Port, PortTargets, Target, is_stale
 from pyswarm.worker.network.kernel.conntrack import Conntrack
 from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
 
@@ -36,7 +36,7 @@ class TrackedFlows:
             lambda port, entry: is_stale(entry, open_ports.targets(port), subnets, is_local),
         )
 
-    def delete_connections_to(self, removed: Opened) -> None:
+    def delete_connections_to(self, removed: PortTargets) -> None:
         """Delete the connections to a removed task, so that their next packet is answered with a reset."""
         self.delete_flows(
             [port for port, _ in removed if port.protocol != "udp"],

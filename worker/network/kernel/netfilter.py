@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from pyswarm.worker.network.kernel import netlink
 
-ANSWER_BYTES = 64 * 1024
+RESPONSE_BYTES = 64 * 1024
 
 _NETFILTER = 12
 
@@ -22,7 +22,7 @@ def dump(sock: socket.socket, request: bytes, *, of: str) -> Iterator[bytes]:
     """Yield the response bodies of a dump request; `of` names what is listed. Raises OSError."""
     sock.send(request)
     while True:
-        for kind, _, body in netlink.messages(sock.recv(ANSWER_BYTES)):
+        for kind, _, body in netlink.messages(sock.recv(RESPONSE_BYTES)):
             if kind not in (netlink.DONE, netlink.ERROR):
                 yield body
             elif code := netlink.error_code(body):
@@ -37,7 +37,7 @@ def send_request(sock: socket.socket, request: bytes) -> int:
     code = 0
     while True:
         try:
-            responses = sock.recv(ANSWER_BYTES, socket.MSG_DONTWAIT)
+            responses = sock.recv(RESPONSE_BYTES, socket.MSG_DONTWAIT)
         except BlockingIOError:
             return code
         for kind, _, body in netlink.messages(responses):

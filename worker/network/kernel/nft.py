@@ -62,7 +62,7 @@ class PacketFilter:
         Rules of `iptables-legacy` are not included.
         """
         self._socket.send(nftnetlink.message(nftnetlink.GET_GENERATION, ""))
-        ((kind, _, response),) = netlink.messages(self._socket.recv(netfilter.ANSWER_BYTES))
+        ((kind, _, response),) = netlink.messages(self._socket.recv(netfilter.RESPONSE_BYTES))
         if kind == netlink.ERROR:
             code = netlink.error_code(response)
             raise OSError(code, f"failed to read the nftables ruleset generation: {os.strerror(code)}")

@@ -83,7 +83,7 @@ class MonitoredPacketFilter(PacketFilter):
         datagrams: list[bytes] = []
         while True:
             try:
-                datagrams.append(self._monitor.recv(netfilter.ANSWER_BYTES, socket.MSG_DONTWAIT))
+                datagrams.append(self._monitor.recv(netfilter.RESPONSE_BYTES, socket.MSG_DONTWAIT))
             except BlockingIOError:
                 return datagrams
             except OSError as error:

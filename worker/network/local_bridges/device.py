@@ -12,7 +12,7 @@ from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.link_state import restore_link
 from pyswarm.worker.network.local_bridges import layout
 from pyswarm.worker.network.local_bridges.layout import DNS_HARDWARE_ADDRESS, PORT_GROUP, LocalNetwork
-from pyswarm.worker.network.rtnetlink import GONE, Neighbour, RetiredLinks, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink import NOT_FOUND, Neighbour, RetiredLinks, RtnetlinkSocket
 
 
 class BridgeDevice:
@@ -58,7 +58,7 @@ class BridgeDevice:
 
         def forget(rtnl: RtnetlinkSocket, index: int) -> None:
             entries = (Neighbour(index, address, DNS_HARDWARE_ADDRESS) for address in addresses if address)
-            rtnl.execute(list(map(rtnetlink.del_neighbour, entries)), accept=GONE)
+            rtnl.execute(list(map(rtnetlink.del_neighbour, entries)), accept=NOT_FOUND)
 
         forget(self._rtnl, self.index)
         if namespaces.is_pinned(self._overlay_namespace):
@@ -71,7 +71,7 @@ class BridgeDevice:
         if self.index:
             # IPv6 addresses disappear when the link goes down
             addresses = layout.bridge_state(self.network).without_ipv6().addresses
-            self._rtnl.execute([rtnetlink.del_address(self.index, *address) for address in addresses], accept=GONE)
+            self._rtnl.execute([rtnetlink.del_address(self.index, *address) for address in addresses], accept=NOT_FOUND)
             retired.add(self.name)
         retired.add(self.network.dns_port)
         if namespaces.is_pinned(self._overlay_namespace):
@@ -111,8 +111,8 @@ class BridgeDevice:
         with closing(namespaces.NamespaceHandle(self._overlay_namespace)) as ns, ns.run(RtnetlinkSocket) as overlay:
             port = self._rtnl.link(network.dns_port)
             if port is None or overlay.state(network.dns_link) is None:
-                overlay.execute([rtnetlink.del_link(network.dns_link)], accept=GONE)
-                self._rtnl.execute([rtnetlink.del_link(network.dns_port)], accept=GONE)
+                overlay.execute([rtnetlink.del_link(network.dns_link)], accept=NOT_FOUND)
+                self._rtnl.execute([rtnetlink.del_link(network.dns_port)], accept=NOT_FOUND)
                 pair = rtnetlink.new_veth(
                     network.dns_port,
                     "",

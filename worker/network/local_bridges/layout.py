@@ -83,7 +83,7 @@ def ports_of(sandbox: Sandbox, namespace: Path) -> list[BridgePort]:
         has_routes = not attachment.network.is_internal or bool(sandbox.ports)
         candidates = ((via, attachment.network.gateway), (via6, attachment.gateway6))
         gateways = frozenset(gateway for chosen, gateway in candidates if chosen is attachment and has_routes)
-        if attachment.is_of_node:
+        if attachment.is_node_local:
             ports.append(BridgePort(sandbox.id, namespace, attachment, gateways))
     return ports
 

@@ -11,19 +11,19 @@ from pathlib import Path
 
 from pyswarm.common.log import get_logger
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.host.plan import FORMER_GATEWAYS_LINK
+from pyswarm.worker.network.host.plan import LEGACY_GATEWAYS_LINK
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.local_bridges.layout import BridgePort
 from pyswarm.worker.network.overlay.layout import veth_name
-from pyswarm.worker.network.rtnetlink import GONE, RetiredLinks, Route, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink import NOT_FOUND, RetiredLinks, Route, RtnetlinkSocket
 
 log = get_logger(__name__)
 
 
 def delete_routed_links(rtnl: RtnetlinkSocket, ports: Collection[BridgePort], overlay_namespace: Path) -> None:
     """Delete the old pairs in one step: while any remains, the overlay would reset its connections to the others."""
-    if rtnl.state(FORMER_GATEWAYS_LINK) is not None:
-        rtnl.execute([rtnetlink.del_link(FORMER_GATEWAYS_LINK)], accept=GONE)
+    if rtnl.state(LEGACY_GATEWAYS_LINK) is not None:
+        rtnl.execute([rtnetlink.del_link(LEGACY_GATEWAYS_LINK)], accept=NOT_FOUND)
     if not ports or not namespaces.is_pinned(overlay_namespace):
         return
     owners = {veth_name(port.attachment.address): port.container_id for port in ports}
@@ -36,4 +36,4 @@ def delete_routed_links(rtnl: RtnetlinkSocket, ports: Collection[BridgePort], ov
 def delete_gateway_route(port: BridgePort, *, via: str) -> None:
     """Delete the route that led a container to its network's gateway through `via`, the default bridge's address."""
     with namespaces.visit(port.namespace, RtnetlinkSocket) as rtnl:
-        rtnl.execute([rtnetlink.del_route(Route(port.attachment.network.gateway, 32, gateway=via))], accept=GONE)
+        rtnl.execute([rtnetlink.del_route(Route(port.attachment.network.gateway, 32, gateway=via))], accept=NOT_FOUND)

@@ -15,7 +15,7 @@ from pyswarm.worker.network.local_bridges import layout
 from pyswarm.worker.network.local_bridges.device import BridgeDevice
 from pyswarm.worker.network.local_bridges.layout import PORT_GROUP, BridgePort
 from pyswarm.worker.network.periodic_repair import log_restored
-from pyswarm.worker.network.rtnetlink import GONE, Link, Request, RetiredLinks, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink import NOT_FOUND, Link, Request, RetiredLinks, RtnetlinkSocket
 from pyswarm.worker.network.standalone.link_options import apply_link_options
 
 
@@ -34,7 +34,7 @@ class BridgeVeths(VethRepair[BridgePort]):
             self._create(port)
             self._mark_complete(port)
         except BaseException:
-            self._rtnl.execute([rtnetlink.del_link(port.name)], accept=GONE)
+            self._rtnl.execute([rtnetlink.del_link(port.name)], accept=NOT_FOUND)
             raise
         self.adopt(port)
 
@@ -44,7 +44,7 @@ class BridgeVeths(VethRepair[BridgePort]):
             before, after = old.default_gateways, new.default_gateways
             removed = [layout.default_route(gateway)._replace(link=index) for gateway in sorted(before - after)]
             added = [layout.default_route(gateway)._replace(link=index) for gateway in sorted(after - before)]
-            inner_rtnl.execute(list(map(rtnetlink.del_route, removed)), accept=GONE)
+            inner_rtnl.execute(list(map(rtnetlink.del_route, removed)), accept=NOT_FOUND)
             inner_rtnl.execute(list(map(rtnetlink.put_route, added)))
         self._pairs[new.name] = new
 
@@ -54,7 +54,7 @@ class BridgeVeths(VethRepair[BridgePort]):
         if has_exited:
             self._retired.add(port.name)
         else:
-            self._rtnl.execute([rtnetlink.del_link(port.name)], accept=GONE)
+            self._rtnl.execute([rtnetlink.del_link(port.name)], accept=NOT_FOUND)
 
     def close(self) -> None:
         super().close()
@@ -93,7 +93,7 @@ class BridgeVeths(VethRepair[BridgePort]):
 
     def _free_names(self, port: BridgePort, inner_rtnl: RtnetlinkSocket) -> None:
         """Delete what is left of an earlier pair: one of its ends may have been renamed or moved."""
-        self._rtnl.execute([rtnetlink.del_link(port.name)], accept=GONE)
+        self._rtnl.execute([rtnetlink.del_link(port.name)], accept=NOT_FOUND)
         if (link := inner_rtnl.link(port.attachment.link)) is None:
             return
         if (link.kind, link.hardware_address) != ("veth", port.hardware_address):
@@ -101,7 +101,7 @@ class BridgeVeths(VethRepair[BridgePort]):
                 f"container {port.container_id} already has an interface {link.name}",
                 remedy="Choose another name with the endpoint option com.docker.network.endpoint.ifname.",
             )
-        inner_rtnl.execute([rtnetlink.del_link(link.name)], accept=GONE)
+        inner_rtnl.execute([rtnetlink.del_link(link.name)], accept=NOT_FOUND)
 
     def _restore_ports(self, existing: Iterable[tuple[BridgePort, Link]]) -> None:
         for port, link in existing:
@@ -118,7 +118,9 @@ class BridgeVeths(VethRepair[BridgePort]):
             "isolation": link.is_isolated != bridge.network.options.has_icc or not is_port,
         }
         if restored := [f"{link.name} {setting}" for setting, is_correct in checks.items() if not is_correct]:
-            self._rtnl.execute([rtnetlink.set_link(link.name, mtu=mtu), *_port_requests(port, bridge)], accept=GONE)
+            self._rtnl.execute(
+                [rtnetlink.set_link(link.name, mtu=mtu), *_port_requests(port, bridge)], accept=NOT_FOUND
+            )
             log_restored(restored, container=port.container_id)
 
     def _recreate(self, pair: BridgePort) -> None:

@@ -17,7 +17,7 @@ from pyswarm.worker.network.host.plan import IPV4, IPV6, MESH, Family
 from pyswarm.worker.network.link_state import LinkState, describe_route, find_repairs
 from pyswarm.worker.network.mesh.path_addresses import entry_prefix_length, path_address
 from pyswarm.worker.network.mesh.rules import own_address
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Route, RtnetlinkSocket, Rule
+from pyswarm.worker.network.rtnetlink import EXISTS, NOT_FOUND, Route, RtnetlinkSocket, Rule
 from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd, tunnel_address6
 from pyswarm.worker.network.tunnel_addressing import MESH_VNI, tunnel_address, tunnel_hardware_address
 from pyswarm.worker.network.views import Delta
@@ -118,7 +118,9 @@ class MeshDevice:
 
     def _address(self, family: Family, config: DeviceConfig) -> rtnetlink.Request:
         address, length = _own_address(family, config)
-        return rtnetlink.new_address(self._tunnel.index, address, length, has_route=False, is_of_link=family == IPV4)
+        return rtnetlink.new_address(
+            self._tunnel.index, address, length, has_route=False, has_link_scope=family == IPV4
+        )
 
     def _routes(self, family: Family, config: DeviceConfig) -> list[Route]:
         is_ipv4 = family == IPV4
@@ -138,7 +140,7 @@ class MeshDevice:
         existing = dict.fromkeys(rule for family in _SOCKET_FAMILIES.values() for rule in self._rtnl.rules(family))
         requests = [rtnetlink.del_rule(rule) for rule in existing if rule.table == ROUTING_TABLE and rule not in rules]
         requests += [rtnetlink.del_route(route) for route in self._rtnl.routes(ROUTING_TABLE) if route[:2] not in keep]
-        self._rtnl.execute(requests, accept=GONE)
+        self._rtnl.execute(requests, accept=NOT_FOUND)
 
 
 def _with_gateway(config: DeviceConfig, peers: Collection[Peer]) -> list[Peer]:

@@ -67,7 +67,7 @@ def chains(family: Family, local_node: LocalNode) -> str:
         f"""\
   chain {hook}_{when} {{
     type nat hook {hook} priority {priority}; policy accept;
-    {condition}{family.is_published_at} meta l4proto . th dport vmap @ports
+    {condition}{family.local_address_match} meta l4proto . th dport vmap @ports
   }}
 """
         for hook, condition in (("prerouting", f'iifname != "{MESH}" '), ("output", ""))

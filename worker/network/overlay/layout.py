@@ -9,7 +9,7 @@ from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
 
 PLAIN_TUNNEL: Final = "pswplain"
 ENCRYPTED_TUNNEL: Final = "pswcrypt"
-ENCRYPTING_DEVICE: Final = "pswwg"
+ENCRYPTION_DEVICE: Final = "pswwg"
 
 SINK_LINK: Final = "pswvoid"
 """The target of the default route, which gets the packets for unassigned addresses. The loopback cannot be used: the

@@ -18,10 +18,10 @@ from pyswarm.worker.network.link_state import LinkState, restore_link
 from pyswarm.worker.network.overlay.layout import SINK_LINK, host_length, with_ipv6
 from pyswarm.worker.network.rtnetlink import (
     EXISTS,
-    GONE,
     LOCAL_TABLE,
     LOOPBACK_INDEX,
     MAIN_TABLE,
+    NOT_FOUND,
     RetiredLinks,
     Route,
     RtnetlinkSocket,
@@ -148,7 +148,7 @@ class OverlayNamespace:
         """Remove the links first: the namespace itself lives as long as any process has a socket in it."""
         self.retired.sweep()
         links = [link.name for link in self.rtnl.links() if link.ifindex != LOOPBACK_INDEX and link.kind]
-        self.rtnl.execute([rtnetlink.del_link(name) for name in links], accept=GONE)
+        self.rtnl.execute([rtnetlink.del_link(name) for name in links], accept=NOT_FOUND)
         namespaces.remove(self.path)
 
     def close(self) -> None:
@@ -157,7 +157,7 @@ class OverlayNamespace:
 
     def _change_addresses(self, removed: set[str], added: set[str]) -> None:
         self.rtnl.execute(
-            [rtnetlink.del_address(LOOPBACK_INDEX, a, host_length(a)) for a in sorted(removed)], accept=GONE
+            [rtnetlink.del_address(LOOPBACK_INDEX, a, host_length(a)) for a in sorted(removed)], accept=NOT_FOUND
         )
         new = [
             rtnetlink.new_address(LOOPBACK_INDEX, a, host_length(a), has_route=False)

@@ -16,14 +16,14 @@ from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.overlay import layout
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 from pyswarm.worker.network.overlay.remotes import Hop, Remotes
-from pyswarm.worker.network.rtnetlink import GONE, Route, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink import NOT_FOUND, Route, RtnetlinkSocket
 from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd, tunnel_address6
 from pyswarm.worker.network.tunnel_addressing import ENCRYPTED_VNI, OVERLAY_VNI, tunnel_address, tunnel_overhead_bytes
 from pyswarm.worker.network.views import Changes, Delta, Views
 
 
 class EncryptionDevice(Protocol):
-    """Manages `layout.ENCRYPTING_DEVICE`, which leads from this node's tunnel address to those of its peers.
+    """Manages `layout.ENCRYPTION_DEVICE`, which leads from this node's tunnel address to those of its peers.
 
     Methods block, and are called by a thread in the host's namespace.
     """
@@ -63,7 +63,7 @@ class RemotePath:
         if not self._remotes.peers:
             self.remove()
 
-    def restore_unannounced(self) -> None:
+    def restore_unwatched_settings(self) -> None:
         """Restore the settings for which the kernel sends no change notifications."""
         if self._tunnel.index:
             self._netns.accept_any_source(self._tunnel.name)
@@ -87,7 +87,7 @@ class RemotePath:
         added = [self._route(address, hop) for address, hop in desired.items() if previous.get(address) != hop]
         removed = [self._route(address, hop) for address, hop in previous.items() if address not in desired]
         self._netns.rtnl.execute([rtnetlink.put_route(route) for route in added])
-        self._netns.rtnl.execute([rtnetlink.del_route(route) for route in removed], accept=GONE)
+        self._netns.rtnl.execute([rtnetlink.del_route(route) for route in removed], accept=NOT_FOUND)
 
     def remove(self) -> None:
         self._tunnel.remove()
@@ -130,9 +130,9 @@ class EncryptedRemotePath(RemotePath):
         super().remove()
         self._encryption.remove(self._netns.path)
 
-    def restore_unannounced(self) -> None:
+    def restore_unwatched_settings(self) -> None:
         """WireGuard sends no notification when its key, port or peers change."""
-        super().restore_unannounced()
+        super().restore_unwatched_settings()
         if self._tunnel.index:
             self._set_up_encryption(self._place)
 

@@ -16,13 +16,13 @@ from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.link_state import describe_route
 from pyswarm.worker.network.overlay.elements import TABLE
-from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
+from pyswarm.worker.network.overlay.layout import ENCRYPTION_DEVICE
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 from pyswarm.worker.network.overlay.remote_path import EncryptionDevice, remote_paths
 from pyswarm.worker.network.overlay.tables import Tables
 from pyswarm.worker.network.overlay.veths import OverlayVeth, OverlayVeths
 from pyswarm.worker.network.periodic_repair import log_restored
-from pyswarm.worker.network.rtnetlink import GONE, KERNEL_PROTOCOL, Route, RtnetlinkSocket, Watch
+from pyswarm.worker.network.rtnetlink import KERNEL_PROTOCOL, NOT_FOUND, Route, RtnetlinkSocket, Watch
 from pyswarm.worker.network.views import Changes, Views
 
 log = get_logger(__name__)
@@ -114,7 +114,7 @@ class Router:
         if self._is_in_sync and namespaces.is_pinned(self.netns.path):
             self.netns.changes.clear()
             for remote_path in self._remote_paths:
-                remote_path.restore_unannounced()
+                remote_path.restore_unwatched_settings()
             log_restored(self.netns.changes, namespace="overlay")
 
     def attach(self, veth: OverlayVeth, network: NetworkSettings) -> None:
@@ -161,7 +161,7 @@ class Router:
 
     def _converge_routes(self, desired: list[Route]) -> None:
         rtnl = self.netns.rtnl
-        device = rtnl.link(ENCRYPTING_DEVICE)
+        device = rtnl.link(ENCRYPTION_DEVICE)
         previous = {
             route
             for route in rtnl.routes()
@@ -169,9 +169,9 @@ class Router:
         }
         added = [route for route in desired if route not in previous]
         replaced = {_destination(route) for route in added}
-        rtnl.execute([rtnetlink.put_route(route) for route in added], accept=GONE)
+        rtnl.execute([rtnetlink.put_route(route) for route in added], accept=NOT_FOUND)
         removed = [route for route in previous.difference(desired) if _destination(route) not in replaced]
-        rtnl.execute([rtnetlink.del_route(route) for route in removed], accept=GONE)
+        rtnl.execute([rtnetlink.del_route(route) for route in removed], accept=NOT_FOUND)
         self.netns.changes += [*map(describe_route, added), *(f"no {describe_route(route)}" for route in removed)]
 
     @contextmanager

@@ -21,7 +21,7 @@ from pyswarm.worker.network.overlay.elements import (
 )
 from pyswarm.worker.network.overlay.layout import (
     ENCRYPTED_TUNNEL,
-    ENCRYPTING_DEVICE,
+    ENCRYPTION_DEVICE,
     PLAIN_TUNNEL,
     SINK_LINK,
     VETH_PREFIX,
@@ -105,7 +105,7 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
     }
     if ip == "ip":
         dns_query = f"{veths} ip daddr {EMBEDDED_DNS_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53"
-        encrypted = f'iifname "{ENCRYPTING_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
+        encrypted = f'iifname "{ENCRYPTION_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
         # With conntrack, two DNS queries from the same port would race to create an entry, and one would be lost.
         chains["arriving"] += [f"{dns_query} notrack", f"{encrypted} notrack"]
         chains["entering"] += [
@@ -114,7 +114,7 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
         chains["leaving"] = [
             "type filter hook output priority -300; policy accept;",
             f"ip saddr {EMBEDDED_DNS_ADDRESS} meta l4proto {{ tcp, udp }} th sport 53 notrack",
-            f'oifname "{ENCRYPTING_DEVICE}" notrack',
+            f'oifname "{ENCRYPTION_DEVICE}" notrack',
         ]
     else:
         chains["arriving"].append(f"{veths} drop")

@@ -23,7 +23,7 @@ from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.overlay import veth_ends
 from pyswarm.worker.network.overlay.layout import BRIDGE_PORT_PREFIX, VETH_PREFIX, link_mtu, veth_name
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
-from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, GONE, Link, Route, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, NOT_FOUND, Link, Route, RtnetlinkSocket
 
 log = get_logger(__name__)
 
@@ -116,7 +116,7 @@ class OverlayVeths:
         """Repair the links and their neighbours, remove leftovers, and return the routes that the links need."""
         rtnl, links = self._netns.rtnl, self._outer_links()
         registered = {veth_name(address) for address in self._by_address}
-        rtnl.execute([rtnetlink.del_link(name) for name in links.keys() - registered], accept=GONE)
+        rtnl.execute([rtnetlink.del_link(name) for name in links.keys() - registered], accept=NOT_FOUND)
         neighbours, routes = set(rtnl.neighbours()), list[Route]()
         for veth in list(self._by_address.values()):
             network = networks.get(veth.network_id)
@@ -125,7 +125,7 @@ class OverlayVeths:
                 desired = veth_ends.outer_neighbours(veth.address, network, link.ifindex, veth.hardware_address)
                 missing = [entry for entry in desired if entry not in neighbours]
                 self._netns.set_link_sysctls(link.name, has_ipv6=bool(network.subnet6), rp_filter=1)
-                rtnl.execute(list(map(rtnetlink.put_neighbour, missing)), accept=GONE)
+                rtnl.execute(list(map(rtnetlink.put_neighbour, missing)), accept=NOT_FOUND)
                 self._netns.changes += [f"{link.name} neighbour {entry.address}" for entry in missing]
                 routes += veth_ends.outer_routes(veth.address, network, link.ifindex)
         return routes
@@ -152,7 +152,7 @@ class OverlayVeths:
         if link is not None and network is not None and _is_intact(link, veth, network):
             mtu = max(link.mtu, self._mtu(network))
             if not link.is_up or link.mtu != mtu:
-                self._netns.rtnl.execute([rtnetlink.set_link(link.name, up=True, mtu=mtu)], accept=GONE)
+                self._netns.rtnl.execute([rtnetlink.set_link(link.name, up=True, mtu=mtu)], accept=NOT_FOUND)
                 self._netns.changes.append(f"link {link.name}")
             return link
         self._delete(veth.address)

@@ -6,7 +6,7 @@ rtnetlink(7).
 """
 
 from pyswarm.worker.network.rtnetlink.addresses import Address, del_address, new_address
-from pyswarm.worker.network.rtnetlink.connection import EXISTS, GONE, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink.connection import EXISTS, NOT_FOUND, RtnetlinkSocket
 from pyswarm.worker.network.rtnetlink.links import (
     ALIAS_BYTES,
     LOOPBACK_INDEX,
@@ -55,12 +55,12 @@ from pyswarm.worker.network.rtnetlink.wire import Request
 __all__ = [
     "ALIAS_BYTES",
     "EXISTS",
-    "GONE",
     "KERNEL_PROTOCOL",
     "LINK_GROUPS",
     "LOCAL_TABLE",
     "LOOPBACK_INDEX",
     "MAIN_TABLE",
+    "NOT_FOUND",
     "UNREACHABLE",
     "Address",
     "FdbEntry",

@@ -23,15 +23,15 @@ class Address(NamedTuple):
 
 
 def new_address(
-    index: int, address: str, prefix_length: int, *, has_route: bool = True, is_of_link: bool = False
+    index: int, address: str, prefix_length: int, *, has_route: bool = True, has_link_scope: bool = False
 ) -> Request:
     """Add an address to a link. It is usable at once, because duplicate address detection is skipped.
 
-    With `has_route`, the kernel adds a route to the subnet. With `is_of_link`, the address has link scope.
+    With `has_route`, the kernel adds a route to the subnet. With `has_link_scope`, the address has link scope.
     """
     family = wire.family_of(address)
     flags = (0 if has_route else _NO_PREFIX_ROUTE) | (_NO_DUPLICATE_DETECTION if family == socket.AF_INET6 else 0)
-    header = _HEADER.pack(family, prefix_length, 0, _SCOPE_LINK if is_of_link else 0, index)
+    header = _HEADER.pack(family, prefix_length, 0, _SCOPE_LINK if has_link_scope else 0, index)
     body = header + wire.address(_LOCAL, address) + wire.address(_ADDRESS, address) + wire.number(_FLAGS, flags)
     if has_route and family == socket.AF_INET and prefix_length < 31:
         # Programs that broadcast read this attribute with getifaddrs(3).

@@ -33,7 +33,7 @@ from pyswarm.worker.network.rtnetlink.wire import Request
 T = TypeVar("T")
 
 EXISTS = (errno.EEXIST,)
-GONE = (errno.ENODEV, errno.ENOENT, errno.ESRCH, errno.EADDRNOTAVAIL)
+NOT_FOUND = (errno.ENODEV, errno.ENOENT, errno.ESRCH, errno.EADDRNOTAVAIL)
 """Errors meaning that the link, neighbour, rule, route or address does not exist, so there is nothing to do."""
 
 _NETLINK_LEVEL, _NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK = 270, 10, 11, 12

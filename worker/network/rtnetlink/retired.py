@@ -8,7 +8,7 @@ container's namespace, which no caller waits for; `sweep` deletes the rest.
 from collections.abc import Collection
 
 from pyswarm.worker.network.rtnetlink import links
-from pyswarm.worker.network.rtnetlink.connection import GONE, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink.connection import NOT_FOUND, RtnetlinkSocket
 
 
 class RetiredLinks:
@@ -22,15 +22,15 @@ class RetiredLinks:
         """Set a link down and free its name, if it exists. Its other end stays for now."""
         if (link := self._rtnl.state(name)) is not None:
             self._needs_sweep = True
-            self._rtnl.execute(links.retire_link(link.ifindex), accept=GONE)
+            self._rtnl.execute(links.retire_link(link.ifindex), accept=NOT_FOUND)
 
     def delete_together(self, names: Collection[str]) -> None:
         """Delete these links now, in a single kernel operation."""
         if names:
-            self._rtnl.execute([*map(links.add_to_retired_links, names), links.del_retired_links()], accept=GONE)
+            self._rtnl.execute([*map(links.add_to_retired_links, names), links.del_retired_links()], accept=NOT_FOUND)
 
     def sweep(self) -> None:
         """Delete the retired links and their other ends."""
         if self._needs_sweep:
-            self._rtnl.execute([links.del_retired_links()], accept=GONE)
+            self._rtnl.execute([links.del_retired_links()], accept=NOT_FOUND)
             self._needs_sweep = False

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.model.standalone import PortBinding
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4, IPV6, Family
-from pyswarm.worker.network.host.ports import BoundPort, Opened, Port, Target
+from pyswarm.worker.network.host.ports import BoundPort, Port, PortTargets, Target
 from pyswarm.worker.network.kernel.scripts import Table, elements
 from pyswarm.worker.network.standalone.sandbox import Sandbox, port_target_of
 
@@ -37,7 +37,7 @@ class ContainerAccess(NamedTuple):
 
     entries: frozenset[Entry] = frozenset()
     bound_ports: frozenset[BoundPort] = frozenset()
-    opened: Opened = frozenset()
+    opened: PortTargets = frozenset()
 
 
 class ProxiedPort(NamedTuple):
@@ -123,11 +123,11 @@ table {table} {{
   }}
   chain prerouting {{
     type nat hook prerouting priority -102; policy accept;
-    {ip} daddr != {loopback} {family.is_published_at} goto deal
+    {ip} daddr != {loopback} {family.local_address_match} goto deal
   }}
   chain output {{
     type nat hook output priority -102; policy accept;
-    {family.is_published_at} goto deal
+    {family.local_address_match} goto deal
   }}
 }}
 """ + _lines("add", (entry for entry in entries if entry.family == family), table)

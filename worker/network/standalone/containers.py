@@ -39,7 +39,7 @@ log = get_logger(__name__)
 
 
 class StandaloneSandboxes:
-    """Manages the sandboxes. `present` maps container ids to sandboxes, starting with the previous worker's."""
+    """Manages the sandboxes. `by_id` maps container ids to sandboxes, starting with the previous worker's."""
 
     def __init__(
         self, paths: NodePaths, host: NodeNetwork, overlay: Overlay, dns: DnsController, view_sync: ViewSync
@@ -50,16 +50,16 @@ class StandaloneSandboxes:
         self._dns = dns
         self._view_sync = view_sync
         self.proxy = PortProxy()
-        self.present: dict[str, Sandbox] = {}
+        self.by_id: dict[str, Sandbox] = {}
         for id, sandbox in self._files.read().items():
             if _has_namespace(sandbox) and not namespaces.is_pinned(host.namespace_of(id)):
                 self._files.remove(id)  # the machine has rebooted since
             else:
-                self.present[id] = sandbox
+                self.by_id[id] = sandbox
 
     def with_namespace(self) -> Mapping[str, Sandbox]:
         """Return the sandboxes that have a namespace of their own."""
-        return {id: sandbox for id, sandbox in self.present.items() if _has_namespace(sandbox)}
+        return {id: sandbox for id, sandbox in self.by_id.items() if _has_namespace(sandbox)}
 
     async def repair(self) -> None:
         """Remove overlay links that the last worker did not record, and recreate those that were deleted since.
@@ -67,9 +67,9 @@ class StandaloneSandboxes:
         Also listen again on the ports that are relayed.
         """
         attached = await self._overlay.attached_networks()
-        for id in filter(is_standalone_id, sorted({*attached, *self.present})):
-            recorded = self.present[id].attachments if id in self.present else ()
-            attachments = [attachment for attachment in recorded if not attachment.is_of_node]
+        for id in filter(is_standalone_id, sorted({*attached, *self.by_id})):
+            recorded = self.by_id[id].attachments if id in self.by_id else ()
+            attachments = [attachment for attachment in recorded if not attachment.is_node_local]
             for network_id in set(attached.get(id, ())) - {attachment.network_id for attachment in attachments}:
                 await self._overlay.detach(id, network_id=network_id)
             for attachment in attachments:
@@ -86,7 +86,7 @@ class StandaloneSandboxes:
 
     async def put(self, desired: Sandbox) -> Sandbox:
         """Apply a container's desired sandbox, and return it with its address. A failure rolls it back."""
-        previous = self.present.get(desired.id)
+        previous = self.by_id.get(desired.id)
         try:
             applied = await self._apply(previous, desired) if _has_namespace(desired) else desired
             self._files.write(applied)
@@ -96,25 +96,25 @@ class StandaloneSandboxes:
             elif _has_namespace(previous):
                 await self._roll_back(desired, previous)
             raise
-        self.present[applied.id] = applied
+        self.by_id[applied.id] = applied
         return applied
 
     async def remove(self, id: str) -> None:
         """Remove a container's sandbox. Does nothing if it has none."""
-        if (sandbox := self.present.get(id)) is not None:
+        if (sandbox := self.by_id.get(id)) is not None:
             await self._clear(sandbox)
             self._files.remove(id)
-            del self.present[id]
+            del self.by_id[id]
 
     async def leave_cluster(self) -> None:
         """Take all containers off the cluster's networks."""
-        for sandbox in list(self.present.values()):
-            attachments = tuple(attachment for attachment in sandbox.attachments if attachment.is_of_node)
+        for sandbox in list(self.by_id.values()):
+            attachments = tuple(attachment for attachment in sandbox.attachments if attachment.is_node_local)
             if attachments != sandbox.attachments:
                 await self.put(with_attachments(sandbox, attachments, is_on_bridge=sandbox.is_on_bridge))
 
     async def _roll_back(self, desired: Sandbox, previous: Sandbox) -> None:
-        restored = self.present[previous.id] = await self._apply(desired, previous)
+        restored = self.by_id[previous.id] = await self._apply(desired, previous)
         if restored != previous:  # a recreated link may have a different address
             self._files.write(restored)
 
@@ -126,10 +126,10 @@ class StandaloneSandboxes:
         if is_relinked or (previous is not None and _loses_port_target(previous, removed)):
             await self._close_ports(id)  # before its address is free for another container
         # Removals come first: a new link to the default bridge may need an interface name and the default route.
-        if any(attachment.is_of_node for attachment in old_attachments):
+        if any(attachment.is_node_local for attachment in old_attachments):
             await self._host.set_bridge_ports(desired, adds_links=False)
         for attachment in removed:
-            if not attachment.is_of_node:
+            if not attachment.is_node_local:
                 await self._overlay.detach(id, network_id=attachment.network_id)
         attached = await self._host.attach(id, desired.joining)
         applied = replace(desired, address=attached.address, gateway=attached.gateway)
@@ -138,10 +138,10 @@ class StandaloneSandboxes:
         if old_attachments or applied.attachments:
             await self._view_sync.apply(leave_update(removed, self._view_sync.views))
             await self._view_sync.apply(join_update([applied], self._view_sync.views))
-        if any(attachment.is_of_node for attachment in applied.attachments):
+        if any(attachment.is_node_local for attachment in applied.attachments):
             await self._host.set_bridge_ports(applied, adds_links=True)
         for attachment in added:
-            if not attachment.is_of_node:
+            if not attachment.is_node_local:
                 await self._attach(id, attachment)
         if removed or added or is_relinked:
             dns_source = await asyncio.to_thread(_finish_links, applied, attached.namespace, is_relinked=is_relinked)
@@ -190,7 +190,7 @@ class StandaloneSandboxes:
         if sandbox.attachments:
             await self._dns.dismiss(sandbox.id)
             await self._overlay.detach(sandbox.id)
-            if any(attachment.is_of_node for attachment in sandbox.attachments):
+            if any(attachment.is_node_local for attachment in sandbox.attachments):
                 await self._host.remove_bridge_ports(sandbox.id)
             await self._view_sync.apply(leave_update(sandbox.attachments, self._view_sync.views))
         if _has_namespace(sandbox):
@@ -213,7 +213,7 @@ def _finish_links(sandbox: Sandbox, namespace: Path, *, is_relinked: bool) -> st
     """
     if sandbox.has_names and sandbox.joining.link:
         first = sandbox.attachments[0].address if sandbox.attachments else sandbox.address
-        redirect_ports_to(first, namespace=namespace, link=sandbox.joining.link, on_link=sandbox.address)
+        redirect_ports_to(first, namespace=namespace, link=sandbox.joining.link, link_address=sandbox.address)
     elif sandbox.has_names and is_relinked:
         stop_redirecting(namespace)
     return namespaces.visit(namespace, dns_source_address) if sandbox.attachments else ""

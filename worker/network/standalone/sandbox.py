@@ -12,7 +12,7 @@ from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.standalone import PortBinding
 from pyswarm.worker.network.container_links import free_link
 from pyswarm.worker.network.host.ipam import address6_of
-from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.host.plan import IPV4, Family
 from pyswarm.worker.network.updates import NetworkUpdate
 from pyswarm.worker.network.views import Views
@@ -55,7 +55,7 @@ class SandboxAttachment(Struct, frozen=True, omit_defaults=True):
     options: LinkOptions = LinkOptions()
 
     @property
-    def is_of_node(self) -> bool:
+    def is_node_local(self) -> bool:
         return is_standalone_id(self.network_id)
 
     @property
@@ -81,7 +81,7 @@ class Sandbox(Struct, frozen=True, omit_defaults=True):
     id: str
     name: str
     alone_on: str = ""
-    joining: Joining = Joining()
+    joining: AttachOptions = AttachOptions()
     is_on_bridge: bool = False
     address: str = ""
     gateway: str = ""
@@ -109,12 +109,12 @@ def with_attachments(sandbox: Sandbox, attachments: tuple[SandboxAttachment, ...
     joining = sandbox.joining
     if is_on_bridge or _needs_gateway_link(sandbox, attachments):
         if not joining.link:
-            has_ipv6 = joining.has_ipv6 or any(link.network.subnet6 for link in attachments if not link.is_of_node)
-            joining = Joining(link=free_link([attachment.link for attachment in attachments]), has_ipv6=has_ipv6)
+            has_ipv6 = joining.has_ipv6 or any(link.network.subnet6 for link in attachments if not link.is_node_local)
+            joining = AttachOptions(link=free_link([attachment.link for attachment in attachments]), has_ipv6=has_ipv6)
         may_call_out = is_on_bridge or any(not attachment.network.is_internal for attachment in attachments)
         joining = replace(joining, is_apart=not is_on_bridge, may_call_out=may_call_out)
     else:
-        joining = Joining(link="")
+        joining = AttachOptions(link="")
     link_options = sandbox.link_options if is_on_bridge else LinkOptions()
     return replace(sandbox, seats=attachments, is_on_bridge=is_on_bridge, joining=joining, link_options=link_options)
 
@@ -122,10 +122,10 @@ def with_attachments(sandbox: Sandbox, attachments: tuple[SandboxAttachment, ...
 def _needs_gateway_link(sandbox: Sandbox, attachments: Sequence[SandboxAttachment]) -> bool:
     """Whether a container that is not on `bridge` still uses the default bridge for outbound traffic."""
     has_link = bool(sandbox.joining.link)
-    if not all(link.is_of_node for link in attachments):
-        return has_link or not any(link.is_of_node and not link.network.is_internal for link in attachments)
+    if not all(link.is_node_local for link in attachments):
+        return has_link or not any(link.is_node_local and not link.network.is_internal for link in attachments)
     # An earlier release gave every container this link, and its connections depend on it.
-    was_migrated = has_link and not sandbox.is_on_bridge and all(link.is_of_node for link in sandbox.attachments)
+    was_migrated = has_link and not sandbox.is_on_bridge and all(link.is_node_local for link in sandbox.attachments)
     return was_migrated and bool(attachments)
 
 
@@ -136,7 +136,9 @@ def default_route_of(sandbox: Sandbox, family: Family) -> SandboxAttachment | No
     """
     if sandbox.joining.link and (family == IPV4 or sandbox.joining.has_ipv6):
         return None
-    candidates = (link for link in sandbox.attachments if link.is_of_node and (family == IPV4 or link.network.subnet6))
+    candidates = (
+        link for link in sandbox.attachments if link.is_node_local and (family == IPV4 or link.network.subnet6)
+    )
     return min(candidates, key=lambda link: link.network.is_internal, default=None)
 
 
@@ -158,7 +160,7 @@ def join_update(sandboxes: Iterable[Sandbox], views: Views) -> NetworkUpdate:
     updates, added = [], set[str]()
     for sandbox in sandboxes:
         for attachment in sandbox.attachments:
-            if attachment.is_of_node:
+            if attachment.is_node_local:
                 is_new = attachment.network_id not in views.networks and attachment.network_id not in added
                 added.add(attachment.network_id)
                 endpoint = Endpoint(
@@ -180,7 +182,7 @@ def leave_update(attachments: Iterable[SandboxAttachment], views: Views) -> Netw
     leaving = [
         (attachment, len(view.endpoints))
         for attachment in attachments
-        if attachment.is_of_node
+        if attachment.is_node_local
         and (view := views.networks.get(attachment.network_id))
         and attachment.address in view.endpoints
     ]
@@ -192,7 +194,7 @@ def leave_update(attachments: Iterable[SandboxAttachment], views: Views) -> Netw
     )
 
 
-def shadowing(sandboxes: Iterable[Sandbox], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
+def shadowed_port_problems(sandboxes: Iterable[Sandbox], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
     """Report services' published ports that are shadowed by a standalone container on this node, which has priority."""
     owners = {(port.host_port, port.protocol): sandbox.name for sandbox in sandboxes for port in sandbox.open_ports}
     shadowed = sorted(owners.keys() & {(share.port, share.protocol) for share in shares}) if owners else []

@@ -14,7 +14,7 @@ from pyswarm.proto.model.networks import BRIDGE, MTU_OPTION
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.standalone import AttachedNetwork, StandaloneEndpoint, StandaloneSpec
 from pyswarm.worker.network.container_links import free_link
-from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.standalone.sandbox import (
     BridgeOptions,
     LinkOptions,
@@ -24,10 +24,10 @@ from pyswarm.worker.network.standalone.sandbox import (
 )
 from pyswarm.worker.standalone.networks.driver_options import bridge_options_of, interface_name_of, link_options_of
 from pyswarm.worker.standalone.networks.validation import (
+    check_combination,
     check_interface_names,
     check_on_built_in,
-    check_together,
-    is_alone,
+    is_exclusive_mode,
     links_of,
 )
 
@@ -48,7 +48,7 @@ class RequestedEndpoint(NamedTuple):
         return self.network.spec.name == BRIDGE
 
 
-class Linked(NamedTuple):
+class LinkedContainer(NamedTuple):
     """A linked container, which the linking one knows as `alias`."""
 
     alias: str
@@ -105,11 +105,11 @@ def at_start(id: str, spec: StandaloneSpec, requested: Sequence[RequestedEndpoin
         links[number] = link or free_link(links)
     with_links = list(zip(requested, links, strict=True))
     attachments = tuple(attachment_of(spec, request, link) for request, link in with_links if not request.is_bridge)
-    joining, link_options = Joining(link=""), LinkOptions()
+    joining, link_options = AttachOptions(link=""), LinkOptions()
     for request, link in with_links:
         if request.is_bridge:
-            has_ipv6 = any(attachment.network.subnet6 for attachment in attachments if not attachment.is_of_node)
-            joining = Joining(link=link, has_ipv6=has_ipv6, hardware_address=request.endpoint.hardware_address)
+            has_ipv6 = any(attachment.network.subnet6 for attachment in attachments if not attachment.is_node_local)
+            joining = AttachOptions(link=link, has_ipv6=has_ipv6, hardware_address=request.endpoint.hardware_address)
             link_options = link_options_of(request.endpoint)
     container_spec = spec.container_spec
     sandbox = Sandbox(
@@ -144,7 +144,7 @@ def find_running(text: str, sandboxes: Iterable[Sandbox]) -> Sandbox | None:
     return exact[0] if exact else matches[0] if len(matches) == 1 else None
 
 
-def linked_by(endpoint: StandaloneEndpoint, sandboxes: Iterable[Sandbox]) -> Iterator[Linked]:
+def linked_by(endpoint: StandaloneEndpoint, sandboxes: Iterable[Sandbox]) -> Iterator[LinkedContainer]:
     """Yield the targets of the `--link`s of an endpoint on `bridge`. Raises NotFound, FailedPrecondition."""
     links = links_of(endpoint)
     by_key = {key: sandbox for sandbox in (sandboxes if links else ()) for key in (sandbox.name, sandbox.id)}
@@ -156,7 +156,7 @@ def linked_by(endpoint: StandaloneEndpoint, sandboxes: Iterable[Sandbox]) -> Ite
                 f"Cannot link to /{name}, as it does not belong to the default network",
                 remedy="Connect both to a user-defined network, where they resolve each other by name.",
             )
-        yield Linked(alias, other.id, other.name, other.address)
+        yield LinkedContainer(alias, other.id, other.name, other.address)
 
 
 def link_index(links: Sequence[AttachedNetwork], network_id: str, name: str) -> int | None:
@@ -176,11 +176,11 @@ def check_connectable(
             f"endpoint with name {spec.name} already exists in network {name}", remedy="Disconnect it first."
         )
     check_on_built_in(requested.endpoint, name)
-    check_together([*(endpoint.network for endpoint in spec.endpoints), name])
+    check_combination([*(endpoint.network for endpoint in spec.endpoints), name])
     check_interface_names([*spec.endpoints, requested.endpoint])
     if sandbox is None:
         return
-    if sandbox.alone_on or is_alone(name):
+    if sandbox.alone_on or is_exclusive_mode(name):
         raise FailedPrecondition(
             f"a running container cannot be moved to or from network {sandbox.alone_on or name}",
             remedy="Stop it first.",

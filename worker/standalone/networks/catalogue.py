@@ -50,9 +50,9 @@ class Catalogue:
 
     def all(self) -> list[Network]:
         """Return the networks by name, as clients see them."""
-        return [self.shown(network) for _, network in sorted(self._by_name.items())]
+        return [self.for_clients(network) for _, network in sorted(self._by_name.items())]
 
-    def shown(self, network: Network) -> Network:
+    def for_clients(self, network: Network) -> Network:
         """Return a network as clients see it. The subnet of `bridge` is read from the kernel."""
         if network.spec.name != BRIDGE:
             return network

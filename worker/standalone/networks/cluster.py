@@ -39,7 +39,7 @@ class ClusterNetworks:
         self._released: set[tuple[str, str]] = set()
         """The (container, network) pairs of released endpoints that may still be in the views."""
 
-    async def known(self) -> list[Network]:
+    async def visible_networks(self) -> list[Network]:
         """Return the networks visible to this node; none while no manager responds."""
         try:
             return await self._list_networks([], BEST_EFFORT_RPC_SECONDS)
@@ -119,7 +119,7 @@ class ClusterNetworks:
             await self._call(lambda stub: stub.DisconnectContainer(request), seconds)
 
     def _is_in_use(self, id: str, network_id: str) -> bool:
-        sandbox = self._network.standalone.present.get(id)
+        sandbox = self._network.standalone.by_id.get(id)
         attachments = sandbox.attachments if sandbox is not None else ()
         return id in self._joining or any(attachment.network_id == network_id for attachment in attachments)
 

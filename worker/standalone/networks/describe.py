@@ -65,7 +65,7 @@ def link_of(
 ) -> AttachedNetwork:
     """Return a container's link on an endpoint's network. `local` is that network, if it is a local one."""
     text, aliases = endpoint.network, endpoint.aliases
-    if network is not None and (sandbox := network.standalone.present.get(id)) is not None:
+    if network is not None and (sandbox := network.standalone.by_id.get(id)) is not None:
         if text == BRIDGE and network.is_usable.is_set():
             return on_bridge(id, network)
         for attachment in sandbox.attachments:

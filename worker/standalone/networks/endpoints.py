@@ -26,7 +26,7 @@ from pyswarm.proto.model.standalone import (
     StandaloneSpec,
 )
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.periodic_repair import repair_periodically
 from pyswarm.worker.network.standalone.sandbox import Sandbox, with_attachments
 from pyswarm.worker.standalone.networks import describe, ports, validation
@@ -46,14 +46,14 @@ from pyswarm.worker.standalone.networks.provider import NetworkProvider
 from pyswarm.worker.standalone.networks.starting import (
     JoinResult,
     PortAllocator,
-    joined_as,
+    join_result_of,
     namespace_owner,
     network_not_found,
-    socket_into,
+    probe_socket_of,
     with_address,
 )
 from pyswarm.worker.standalone.networks.validation import OF_CONTAINER
-from pyswarm.worker.standalone.shared_containers import joinable
+from pyswarm.worker.standalone.shared_containers import joinable_sandboxes
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.networks import Networks
@@ -94,7 +94,7 @@ class StandaloneNetworks:
         """Release what the last worker allocated to containers that no longer run."""
         if self.provider.has_sandbox_files:
             async with self.provider.locked() as network:
-                ended = [id for id in network.standalone.present if id not in running]
+                ended = [id for id in network.standalone.by_id if id not in running]
             for id in ended:
                 await self.leave(id)
 
@@ -125,35 +125,35 @@ class StandaloneNetworks:
                 # `docker run` interprets any NotFound from a create as a missing image, and pulls it.
                 raise InvalidArgument(error.message, remedy=error.remedy) from error
             validation.check_on_built_in(endpoint, names[-1])
-        validation.check_together(names)
+        validation.check_combination(names)
         validation.check_interface_names(endpoints)
         ports.requested_ports(spec, ())
         resolved = (replace(e, network=n) for e, n in zip(endpoints, names, strict=True))
-        return replace(spec, endpoints=tuple(resolved), ports=tuple(map(ports.checked, spec.ports)))
+        return replace(spec, endpoints=tuple(resolved), ports=tuple(map(ports.normalize, spec.ports)))
 
     async def join(self, id: str, spec: StandaloneSpec, *, exposed: Iterable[str] = ()) -> JoinResult:
         """Give a starting container its namespace, links, names and ports. A failure rolls them back."""
         await self.leave(id)
-        if spec.endpoints and validation.is_alone(spec.endpoints[0].network):
+        if spec.endpoints and validation.is_exclusive_mode(spec.endpoints[0].network):
             return await self._join_exclusive(id, spec)
         with self._joining(id):
             requested = [await self._attach_if_cluster(id, spec, await self._resolve(ep)) for ep in spec.endpoints]
             async with self.provider.locked() as network:
                 requested = [with_address(ep, network, self.catalogue, self.stored_specs()) for ep in requested]
-                running = network.standalone.present.values()
+                running = network.standalone.by_id.values()
                 linked = tuple(link for ep in requested if ep.is_bridge for link in linked_by(ep.endpoint, running))
                 sandbox = await self._ports.allocate(at_start(id, spec, requested), spec, exposed, requested, network)
                 created = await network.standalone.put(sandbox)
         for ep in requested:
             await self.emit_event("connect", ep.network, container=id)
-        return joined_as(created, network, linked=linked)
+        return join_result_of(created, network, linked=linked)
 
     async def leave(self, id: str) -> None:
         """Release a container's network resources. Does nothing if it has none."""
         if self.provider.knows_all_sandboxes and self._sandbox(id) is None:
             return
         async with self.provider.locked() as network:
-            sandbox = network.standalone.present.get(id)
+            sandbox = network.standalone.by_id.get(id)
             await network.standalone.remove(id)
             self._links.pop(id, None)
         for network_id, name in describe.networks_of(sandbox) if sandbox is not None else ():
@@ -164,16 +164,16 @@ class StandaloneNetworks:
         if (sandbox := self._sandbox(id)) is None:
             return
         for attachment in sandbox.attachments:
-            if not attachment.is_of_node and self.cluster is not None:
+            if not attachment.is_node_local and self.cluster is not None:
                 await self.cluster.attach(
                     id, attachment.network_id, name=spec.name, aliases=attachment.aliases, address=attachment.address
                 )
         async with self.provider.locked() as network:
-            await network.standalone.put(replace(network.standalone.present[id], name=spec.name))
+            await network.standalone.put(replace(network.standalone.by_id[id], name=spec.name))
 
     async def connect(self, id: str, spec: StandaloneSpec, endpoint: StandaloneEndpoint) -> StandaloneSpec:
         """Return the spec with an additional endpoint. A running container is connected at once."""
-        requested = await self._resolve(validation.checked(endpoint))
+        requested = await self._resolve(validation.normalize(endpoint))
         name = requested.network.spec.name
         sandbox = self._sandbox(id)
         check_connectable(spec, self.links_of(id, spec), requested, sandbox)
@@ -196,7 +196,7 @@ class StandaloneNetworks:
                     f"container cannot be disconnected from {sandbox.alone_on} network", remedy="Stop it first."
                 )
             async with self.provider.locked() as network:
-                sandbox = network.standalone.present[id]
+                sandbox = network.standalone.by_id[id]
                 attachments = tuple(other for other in sandbox.attachments if other.network_id != link.network_id)
                 is_on_bridge = sandbox.is_on_bridge and link.network_name != BRIDGE
                 await network.standalone.put(
@@ -208,7 +208,7 @@ class StandaloneNetworks:
     async def probe_socket(self, id: str) -> tuple[str, socket.socket]:
         """Return the address for a container's health probes, and a TCP socket that reaches it."""
         async with self.provider.locked() as network:
-            return await socket_into(namespace_owner(id, joinable(network)), network)
+            return await probe_socket_of(namespace_owner(id, joinable_sandboxes(network)), network)
 
     # -- queries
 
@@ -226,7 +226,7 @@ class StandaloneNetworks:
     def sources_of(self, id: str, spec: StandaloneSpec) -> tuple[object, ...]:
         """Return the inputs of `links_of` and `ports_of` besides the spec, as a cheap cache key."""
         network, local = self.provider.current, [self.catalogue.named(ep.network) for ep in spec.endpoints]
-        if network is None or (sandbox := network.standalone.present.get(id)) is None:
+        if network is None or (sandbox := network.standalone.by_id.get(id)) is None:
             return (local,)
         return local, network, sandbox, network.is_usable.is_set()
 
@@ -240,7 +240,7 @@ class StandaloneNetworks:
 
     def used_ids(self) -> set[str]:
         """Return the ids of the networks that standalone containers run on."""
-        sandboxes = self.provider.current.standalone.present.values() if self.provider.current is not None else ()
+        sandboxes = self.provider.current.standalone.by_id.values() if self.provider.current is not None else ()
         return {id for sandbox in sandboxes for id, _ in describe.networks_of(sandbox)}
 
     async def emit_event(self, action: str, network: Network, **extra: str) -> None:
@@ -251,7 +251,7 @@ class StandaloneNetworks:
     # -- steps
 
     def _sandbox(self, id: str) -> Sandbox | None:
-        return self.provider.current.standalone.present.get(id) if self.provider.current is not None else None
+        return self.provider.current.standalone.by_id.get(id) if self.provider.current is not None else None
 
     def _joining(self, id: str) -> AbstractContextManager[None]:
         return self.cluster.joining(id) if self.cluster is not None else nullcontext()
@@ -294,19 +294,21 @@ class StandaloneNetworks:
         text = spec.endpoints[0].network
         async with self.provider.locked() as network:
             if text.startswith(OF_CONTAINER):
-                other = namespace_owner(text, joinable(network))
+                other = namespace_owner(text, joinable_sandboxes(network))
                 await network.standalone.put(Sandbox(id, spec.name, alone_on=OF_CONTAINER + other.id))
-                return replace(joined_as(other, network), shares_with=other.id)
-            created = await network.standalone.put(Sandbox(id, spec.name, alone_on=text, joining=Joining(link="")))
+                return replace(join_result_of(other, network), shares_with=other.id)
+            created = await network.standalone.put(
+                Sandbox(id, spec.name, alone_on=text, joining=AttachOptions(link=""))
+            )
         await self.emit_event("connect", (await self._resolve(spec.endpoints[0])).network, container=id)
-        return joined_as(created, network)
+        return join_result_of(created, network)
 
     async def _connect(self, id: str, spec: StandaloneSpec, requested: RequestedEndpoint) -> None:
         with self._joining(id):
             requested = await self._attach_if_cluster(id, spec, requested)
             async with self.provider.locked() as network:
                 requested = with_address(requested, network, self.catalogue, self.stored_specs())
-                await network.standalone.put(connected(network.standalone.present[id], spec, requested))
+                await network.standalone.put(connected(network.standalone.by_id[id], spec, requested))
         await self.emit_event("connect", requested.network, container=id)
 
     async def _after_disconnect(self, id: str, network_id: str, name: str) -> None:

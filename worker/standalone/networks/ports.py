@@ -21,7 +21,7 @@ Probe = Callable[[str, str, int], str]
 """Takes protocol, address and port; returns why the host cannot bind it, or ""."""
 
 
-def checked(port: PortBinding) -> PortBinding:
+def normalize(port: PortBinding) -> PortBinding:
     """Return a normalized binding. Raises InvalidArgument."""
     last = port.host_port_last or port.host_port
     if port.protocol not in ("", *PROTOCOLS) or not (0 < port.target_port <= 0xFFFF >= last >= port.host_port >= 0):
@@ -40,10 +40,10 @@ def checked(port: PortBinding) -> PortBinding:
 
 def requested_ports(spec: StandaloneSpec, exposed: Iterable[str]) -> list[PortBinding]:
     """Return the ports to publish. With `publish_all`, this includes the `exposed` ones ("80/tcp", "80-90")."""
-    ports = list(dict.fromkeys(map(checked, spec.ports)))
+    ports = list(dict.fromkeys(map(normalize, spec.ports)))
     published = {(port.protocol, port.target_port) for port in ports}
     others = {key for text in (*spec.exposed_ports, *exposed) for key in exposed_in(text)} if spec.publish_all else ()
-    return ports + [checked(PortBinding(protocol, number)) for protocol, number in sorted(set(others) - published)]
+    return ports + [normalize(PortBinding(protocol, number)) for protocol, number in sorted(set(others) - published)]
 
 
 def exposed_in(text: str) -> Iterator[tuple[str, int]]:

@@ -75,7 +75,7 @@ class NetworkProvider:
     async def leave_cluster(self) -> None:
         """Continue without a cluster, once the agent has ended."""
         async with self._replace_lock:
-            is_needed = self.current is not None and bool(self.current.standalone.present)
+            is_needed = self.current is not None and bool(self.current.standalone.by_id)
             await self._close()
             self._is_in_cluster = False
             if is_needed or self._waiter_count:

@@ -33,7 +33,7 @@ class LocalNetworksServicer(local_pb2_grpc.LocalNetworksServicer):
         self, request: networks_pb2.CreateNetworkRequest, context: Any
     ) -> networks_pb2.CreateNetworkResponse:
         spec, cluster = from_message(request.spec, NetworkSpec), self._networks.cluster
-        cluster_networks = await cluster.known() if cluster is not None else []
+        cluster_networks = await cluster.visible_networks() if cluster is not None else []
         async with self._lock:
             network, warnings = await self._catalogue.create(spec, cluster_networks)
         await self._networks.emit_event("create", network)
@@ -42,7 +42,7 @@ class LocalNetworksServicer(local_pb2_grpc.LocalNetworksServicer):
     async def ListLocalNetworks(
         self, request: pb.ListLocalNetworksRequest, context: Any
     ) -> pb.ListLocalNetworksResponse:
-        requested = [self._catalogue.shown(self._find(text)) for text in request.networks]
+        requested = [self._catalogue.for_clients(self._find(text)) for text in request.networks]
         networks, used = requested or self._catalogue.all(), self._networks.used_ids()
         return pb.ListLocalNetworksResponse(
             networks=[to_message(network, types_pb2.Network) for network in networks],

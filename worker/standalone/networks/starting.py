@@ -19,7 +19,7 @@ from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 from pyswarm.worker.standalone.networks import ports
 from pyswarm.worker.standalone.networks.addresses import address6_on, address_on, reserved_addresses
-from pyswarm.worker.standalone.networks.attachments import Linked, RequestedEndpoint, find_running
+from pyswarm.worker.standalone.networks.attachments import LinkedContainer, RequestedEndpoint, find_running
 from pyswarm.worker.standalone.networks.catalogue import Catalogue
 from pyswarm.worker.standalone.networks.driver_options import BINDING_OPTION
 from pyswarm.worker.standalone.networks.validation import OF_CONTAINER
@@ -31,17 +31,17 @@ _LOOPBACK = "127.0.0.1"
 
 
 class JoinResult(Struct, frozen=True):
-    """Like `networks.Joined`. `shares_with` is the container named by "container:X"."""
+    """Like `networks.JoinedNetwork`. `shares_with` is the container named by "container:X"."""
 
     namespace: str
     address: str = ""
     gateway: str = ""
     has_names: bool = False
-    linked: tuple[Linked, ...] = ()
+    linked: tuple[LinkedContainer, ...] = ()
     shares_with: str = ""
 
 
-def joined_as(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linked, ...] = ()) -> JoinResult:
+def join_result_of(sandbox: Sandbox, network: "Networks", *, linked: tuple[LinkedContainer, ...] = ()) -> JoinResult:
     if sandbox.alone_on == HOST:
         return JoinResult(HOST, gateway=_LOOPBACK)
     address = sandbox.attachments[0].address if sandbox.attachments and sandbox.has_names else sandbox.address
@@ -50,9 +50,9 @@ def joined_as(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linked, ..
     return JoinResult(str(network.host.namespace_of(sandbox.id)), address, gateway, sandbox.has_names, linked)
 
 
-async def socket_into(sandbox: Sandbox, network: "Networks") -> tuple[str, socket.socket]:
+async def probe_socket_of(sandbox: Sandbox, network: "Networks") -> tuple[str, socket.socket]:
     """Return a container's first address, and a TCP socket in its namespace."""
-    namespace = joined_as(sandbox, network).namespace
+    namespace = join_result_of(sandbox, network).namespace
     if namespace == HOST:
         return _LOOPBACK, socket.socket()
     sock = await asyncio.to_thread(namespaces.within, Path(namespace), socket.socket)
@@ -123,7 +123,7 @@ class PortAllocator:
 
         chooser = ports.PortChooser(_used_ports(network), bind_error, next_free=self._next_free)
         default_address = endpoints[0].network.spec.options.get(BINDING_OPTION, "") if endpoints else ""
-        default_address = ports.checked(PortBinding(target_port=1, host_address=default_address)).host_address
+        default_address = ports.normalize(PortBinding(target_port=1, host_address=default_address)).host_address
         has_ipv6 = any(len(endpoint.network.subnets) > 1 for endpoint in endpoints)
         chosen = await asyncio.to_thread(
             chooser.choose, requested, default_address=default_address, has_ipv6=has_ipv6, can_relay=host_has_ipv6()
@@ -133,7 +133,7 @@ class PortAllocator:
 
 
 def _used_ports(network: "Networks") -> Iterator[tuple[str, str, int]]:
-    for sandbox in network.standalone.present.values():
+    for sandbox in network.standalone.by_id.values():
         yield from ((port.protocol, port.host_address, port.host_port) for port in sandbox.ports)
     task_ports = [port for opened in network.host.published().values() for port in opened]
     for protocol, number, _ in (*task_ports, *network.views.mesh.shares):

@@ -21,14 +21,14 @@ NETWORKS_MAX = 64
 _HARDWARE_ADDRESS = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 
-def is_alone(network: str) -> bool:
+def is_exclusive_mode(network: str) -> bool:
     """Whether this network mode excludes all other networks."""
     return network in (HOST, NONE) or network.startswith(OF_CONTAINER)
 
 
 def endpoints_of(spec: StandaloneSpec) -> tuple[StandaloneEndpoint, ...]:
     """Return the normalized endpoints of a new container. Raises InvalidArgument."""
-    endpoints = tuple(map(checked, spec.endpoints or (StandaloneEndpoint(),)))
+    endpoints = tuple(map(normalize, spec.endpoints or (StandaloneEndpoint(),)))
     if len(endpoints) > NETWORKS_MAX:
         raise InvalidArgument(f"too many networks: {len(endpoints)}", remedy=f"Use at most {NETWORKS_MAX}.")
     if endpoints[0].network.startswith(OF_CONTAINER) and (spec.ports or spec.publish_all):
@@ -39,9 +39,9 @@ def endpoints_of(spec: StandaloneSpec) -> tuple[StandaloneEndpoint, ...]:
     return endpoints
 
 
-def check_together(names: Sequence[str]) -> None:
+def check_combination(names: Sequence[str]) -> None:
     """Raise InvalidArgument unless one container can be on all these networks."""
-    if len(names) > 1 and (alone := next(filter(is_alone, names), "")):
+    if len(names) > 1 and (alone := next(filter(is_exclusive_mode, names), "")):
         raise InvalidArgument(
             f"container cannot be connected to multiple networks with one of them being {alone}",
             remedy="Specify only that network.",
@@ -66,7 +66,7 @@ def check_link_local(endpoint: StandaloneEndpoint, network: Network) -> None:
         )
 
 
-def checked(endpoint: StandaloneEndpoint) -> StandaloneEndpoint:
+def normalize(endpoint: StandaloneEndpoint) -> StandaloneEndpoint:
     """Return a normalized endpoint. Raises InvalidArgument."""
     if endpoint.network == OF_CONTAINER:
         raise InvalidArgument(
@@ -88,7 +88,7 @@ def checked(endpoint: StandaloneEndpoint) -> StandaloneEndpoint:
 
 def check_on_built_in(endpoint: StandaloneEndpoint, name: str) -> None:
     """Raise InvalidArgument for options that only a user-defined network supports."""
-    if name not in BUILT_IN and not is_alone(name):
+    if name not in BUILT_IN and not is_exclusive_mode(name):
         return
     remedy = "Create one: `pyswarm network create NAME`."
     if endpoint.address or endpoint.address6:

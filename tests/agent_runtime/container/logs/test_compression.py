@@ -61,12 +61,12 @@ def lines_from(first: int) -> list[bytes]:
 
 async def read_lines(log: ContainerLog, **wanted: int) -> list[bytes]:
     lists = [lines async for lines in read_log(log, **wanted)]
-    return [line.data for lines in lists for several in lines for line in several.each()]
+    return [line.data for lines in lists for several in lines for line in several.split_lines()]
 
 
 async def test_a_compressed_log_reads_as_before_and_takes_less_space(tmp_path: Path) -> None:
-    async with asyncio.TaskGroup() as packing:
-        log = ContainerLog(tmp_path, largest_file_bytes=600_000, most_files=9, packing=packing)
+    async with asyncio.TaskGroup() as compression_tasks:
+        log = ContainerLog(tmp_path, max_file_bytes=600_000, max_files=9, compression_tasks=compression_tasks)
         for number, line in enumerate(lines_from(0)):
             log.append(line + b"\n", "stdout", float(number + 1))
     names = sorted(path.name for path in tmp_path.iterdir() if not path.name.endswith(".index"))
@@ -91,10 +91,10 @@ async def test_the_log_drivers_option_controls_compression(
 
 
 async def test_files_left_by_a_killed_daemon_are_compressed_at_the_next_rotation(tmp_path: Path) -> None:
-    ContainerLog(tmp_path, largest_file_bytes=100, most_files=9).append(b"x" * 250, "stderr", 1.0)
+    ContainerLog(tmp_path, max_file_bytes=100, max_files=9).append(b"x" * 250, "stderr", 1.0)
     (tmp_path / "000001.stderr.gz.new").write_bytes(b"half")
-    async with asyncio.TaskGroup() as packing:
-        after = ContainerLog(tmp_path, largest_file_bytes=100, most_files=9, packing=packing)
+    async with asyncio.TaskGroup() as compression_tasks:
+        after = ContainerLog(tmp_path, max_file_bytes=100, max_files=9, compression_tasks=compression_tasks)
         after.append(b"y" * 100, "stderr", 2.0)
     assert await read_lines(after) == [b"x" * 250 + b"y" * 100]
     assert len(list(tmp_path.glob("*.gz"))) == len(list(tmp_path.glob("*.index"))) - 1
@@ -102,8 +102,8 @@ async def test_files_left_by_a_killed_daemon_are_compressed_at_the_next_rotation
 
 
 async def test_rotated_files_are_deleted_completely(tmp_path: Path) -> None:
-    async with asyncio.TaskGroup() as packing:
-        log = ContainerLog(tmp_path, largest_file_bytes=1000, most_files=2, packing=packing)
+    async with asyncio.TaskGroup() as compression_tasks:
+        log = ContainerLog(tmp_path, max_file_bytes=1000, max_files=2, compression_tasks=compression_tasks)
         for _ in range(20):
             log.append(b"x" * 1000, "stdout", 1.0)
             await asyncio.sleep(0)

@@ -34,7 +34,7 @@ LONGEST = 16 * 1024
 
 def lines_of(chunks: list[tuple[LogChunk, bytes]]) -> list[Line]:
     cutter = LineSplitter(LONGEST)
-    whole = [line for chunk, data in chunks for several in cutter.cut(chunk, data) for line in several.each()]
+    whole = [line for chunk, data in chunks for several in cutter.cut(chunk, data) for line in several.split_lines()]
     return [*whole, *cutter.rest()]
 
 
@@ -82,8 +82,8 @@ def test_an_index_is_read_as_it_was_written(entries: list[tuple[float, int, str,
     assert decode(encoded + b"torn") == chunks
 
 
-def opened(folder: Path, *, largest_file_bytes: int = 10**7, most_files: int = 3) -> ContainerLog:
-    return ContainerLog(folder, largest_file_bytes=largest_file_bytes, most_files=most_files)
+def opened(folder: Path, *, max_file_bytes: int = 10**7, max_files: int = 3) -> ContainerLog:
+    return ContainerLog(folder, max_file_bytes=max_file_bytes, max_files=max_files)
 
 
 async def read_all(log: ContainerLog, **wanted: Any) -> list[bytes]:
@@ -92,7 +92,7 @@ async def read_all(log: ContainerLog, **wanted: Any) -> list[bytes]:
 
 async def read_each(log: ContainerLog, **wanted: Any) -> list[Line]:
     lists = [several async for several in read_log(log, **wanted)]
-    return [line for several in lists for some in several for line in some.each()]
+    return [line for several in lists for some in several for line in some.split_lines()]
 
 
 @pytest.fixture
@@ -172,10 +172,10 @@ async def test_a_file_that_lost_bytes_with_the_machine_is_left_as_it_is(tmp_path
 )
 @settings(max_examples=examples(30), deadline=None)
 def test_the_tail_equals_the_end_of_the_full_log(
-    written: list[tuple[str, int, bool]], largest_file_bytes: int, tail: int
+    written: list[tuple[str, int, bool]], max_file_bytes: int, tail: int
 ) -> None:
     with tempfile.TemporaryDirectory() as folder:
-        log = opened(Path(folder), largest_file_bytes=largest_file_bytes, most_files=1000)
+        log = opened(Path(folder), max_file_bytes=max_file_bytes, max_files=1000)
         for timestamp, (stream, length, ends) in enumerate(written):
             log.append(b"x" * length + b"\n" * ends, stream, float(timestamp))
         everything = asyncio.run(read_all(log))
@@ -187,7 +187,7 @@ def test_the_tail_equals_the_end_of_the_full_log(
 
 
 async def test_the_tail_of_a_long_log_is_read_from_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log = opened(tmp_path, largest_file_bytes=1_000_000, most_files=10)
+    log = opened(tmp_path, max_file_bytes=1_000_000, max_files=10)
     for number in range(5000):
         log.append(b"%0100d\n" % number, "stdout", 0.0)
     read = 0
@@ -252,7 +252,7 @@ async def test_a_line_that_took_long_belongs_to_the_tail_it_ends_in(tmp_path: Pa
 
 
 async def test_the_tail_counts_lines_over_files(tmp_path: Path) -> None:
-    log = opened(tmp_path, largest_file_bytes=200, most_files=100)
+    log = opened(tmp_path, max_file_bytes=200, max_files=100)
     for number in range(20):
         log.append(f"{number}\n".encode(), "stdout", float(number))
     assert await read_all(log, tail=3) == [b"17", b"18", b"19"]
@@ -277,14 +277,14 @@ async def test_following_ends_at_the_until_timestamp(tmp_path: Path) -> None:
 
 
 async def test_a_line_that_lost_its_beginning_to_rotation_is_dropped(tmp_path: Path) -> None:
-    log = opened(tmp_path, largest_file_bytes=50, most_files=2)
+    log = opened(tmp_path, max_file_bytes=50, max_files=2)
     log.append(b"x" * 130 + b"\nwhole\n", "stdout", 0.0)
     assert (tmp_path / "000001.stdout").exists() is False
     assert await read_all(log) == [b"whole"]
 
 
 async def test_rotation_deletes_old_files_and_keeps_the_newest(tmp_path: Path) -> None:
-    log = opened(tmp_path, largest_file_bytes=1000, most_files=3)
+    log = opened(tmp_path, max_file_bytes=1000, max_files=3)
     for number in range(1000):
         log.append(f"line {number}\n".encode(), "stdout", 0.0)
     assert len(list(tmp_path.glob("*.index"))) == 3
@@ -294,7 +294,7 @@ async def test_rotation_deletes_old_files_and_keeps_the_newest(tmp_path: Path) -
 
 
 async def test_a_follower_misses_nothing_through_rotations_and_ends_with_the_container(tmp_path: Path) -> None:
-    log = opened(tmp_path, largest_file_bytes=500, most_files=50)
+    log = opened(tmp_path, max_file_bytes=500, max_files=50)
     log.append(b"0\n", "stdout", 0.0)
     following = asyncio.create_task(read_all(log, follow=True))
     for number in range(1, 200):

@@ -75,4 +75,4 @@ async def test_a_new_daemon_continues_the_count(tmp_path: Path) -> None:
 
 
 async def lines_of(log: ContainerLog) -> list[bytes]:
-    return [line.data async for batch in read_log(log) for lines in batch for line in lines.each()]
+    return [line.data async for batch in read_log(log) for lines in batch for line in lines.split_lines()]

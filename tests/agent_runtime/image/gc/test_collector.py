@@ -40,10 +40,10 @@ class Node:
 
     def __post_init__(self) -> None:
         self.store = ImageStore(self.folder)
-        self.kept = self.folder / "kept.json"
+        self.pinned_file = self.folder / "kept.json"
         self.clearing = ImageCollector(
             self.store,
-            kept=self.kept,
+            pinned_file=self.pinned_file,
             used_at=self.used_at,
             in_use=self.in_use.copy,
             on_removed=self.removed_ids.append,
@@ -55,10 +55,10 @@ class Node:
 
     monotonic = now
 
-    async def pull(self, image: MadeImage, *, for_a_task: bool = False) -> None:
+    async def pull(self, image: MadeImage, *, for_task: bool = False) -> None:
         """Pull from a registry that is gone afterwards."""
         async with faulty_registry(image) as registry:
-            await self.store.pull(registry.reference + f"@{image.digest}" * for_a_task, lambda _: None)
+            await self.store.pull(registry.reference + f"@{image.digest}" * for_task, lambda _: None)
 
     async def load(self, name: str, image: MadeImage) -> None:
         async def chunks() -> AsyncIterator[bytes]:
@@ -96,9 +96,9 @@ async def test_an_unused_pulled_image_is_removed_once_the_disk_is_full(node: Nod
             (registry.reference, "task", "a task"),
             (WEB.digest, "cluster", "the cluster"),
         ]:
-            write_kept_images(node.kept, {key: why})
+            write_kept_images(node.pinned_file, {key: why})
             assert await node.why_it_stays() == f"needed by {expected}"
-        node.kept.unlink()
+        node.pinned_file.unlink()
         async with node.store.writer.hold_layers() as hold:
             await hold(node.store.writer.catalogue.info(WEB.digest).diff_ids)
             assert await node.why_it_stays() == "its layers are needed anyway"
@@ -137,10 +137,10 @@ async def test_task_copies_are_evicted_lru_first_without_a_registry_check_and_on
     older, own = an_image("older"), an_image("own")
     await node.load("example.org/own:1", own)
     for image in (own, WEB, older):
-        await node.pull(image, for_a_task=True)
+        await node.pull(image, for_task=True)
     await node.load("example.org/own:1", an_image("its successor"))
     node.used_at[WEB.id] = node.now() - DAY / 2
-    write_kept_images(node.kept, {"sha256:other": "task"})
+    write_kept_images(node.pinned_file, {"sha256:other": "task"})
 
     await node.clearing.free_space(DiskUsage(8_600, 1_400), 85)
 
@@ -151,8 +151,8 @@ async def test_task_copies_are_evicted_lru_first_without_a_registry_check_and_on
 
 @pytest.mark.parametrize("lost", ["origins.json", "kept.json"])
 async def test_the_registry_is_checked_after_an_upgrade_or_without_data_from_managers(node: Node, lost: str) -> None:
-    await node.pull(WEB, for_a_task=True)
-    write_kept_images(node.kept, {"sha256:other": "task"})
+    await node.pull(WEB, for_task=True)
+    write_kept_images(node.pinned_file, {"sha256:other": "task"})
     (node.folder / lost).unlink()
 
     assert (await Node(node.folder).why_it_stays()).endswith("is unreachable")
@@ -177,6 +177,6 @@ def test_the_reported_freed_bytes_are_those_of_unreferenced_layers(
     gone = [turn.image for turn in going]
 
     left = {chain for image in images if image not in gone for chain in image.chains}
-    assert sum(turn.frees for turn in going) == len({chain for image in images for chain in image.chains} - left)
+    assert sum(turn.freed_bytes for turn in going) == len({chain for image in images for chain in image.chains} - left)
     assert not any(image.needed_by for image in gone)
-    assert sum(turn.frees for turn in going[:-1]) < wanted or not going
+    assert sum(turn.freed_bytes for turn in going[:-1]) < wanted or not going

@@ -36,7 +36,7 @@ async def test_an_image_is_collected_an_hour_after_its_last_use_by_any_daemon(
     store, inventory = ImageStore(paths.runtime), Inventory(clock)
     async with faulty_registry(WEB) as registry:
         await store.pull(registry.reference, lambda _: None)
-        inventory.wanted_images.add(WEB.id)
+        inventory.recently_used_images.add(WEB.id)
         await monitor.ImageGcMonitor(paths, store, inventory, ANY_DISK, clock).check()
 
         store = ImageStore(paths.runtime)

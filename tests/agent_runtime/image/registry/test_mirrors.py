@@ -58,7 +58,7 @@ async def test_a_real_pull_through_cache_stands_in_for_docker_hub(tmp_path: Path
         assert (await store.describe_remote("web:1", pb.RegistryLogin())).platforms == ["linux/amd64"]
         assert await store.remote_tags("web", pb.RegistryLogin()) == ["1"]
         pulled = await store.pull("web:1", ignore)
-        await store.must_be_in_registry(f"web@{IMAGE.digest}")
+        await store.check_in_registry(f"web@{IMAGE.digest}")
 
         assert (pulled.id, pulled.references) == (IMAGE.id, ("docker.io/library/web:1",))
         assert list(cache.storage.rglob(IMAGE.digest.removeprefix("sha256:"))), "the cache has stored the manifest"

@@ -128,7 +128,7 @@ async def test_a_pulled_image_is_recompressed_when_its_registry_is_gone(
 
     (result,) = await store.push(name, ignore)
 
-    assert (result.former, result.tag) == (MADE.digest, "1")
+    assert (result.previous_digest, result.tag) == (MADE.digest, "1")
     assert await pulled(tmp_path / "other", name) == (result.digest, [["common"], ["made"], ["common"]])
 
 

@@ -13,7 +13,7 @@ GIVEN = "system.slice/pyswarm-cgroup.service"
 
 
 @pytest.mark.parametrize(
-    ("configured", "given", "is_occupied", "place"),
+    ("configured", "delegated_root", "is_occupied", "place"),
     [
         pytest.param("pyswarm", GIVEN, False, CgroupParent(f"{GIVEN}/pyswarm", GIVEN), id="systemd hands one over"),
         pytest.param("pyswarm", "", False, CgroupParent("pyswarm"), id="without systemd"),
@@ -23,8 +23,8 @@ GIVEN = "system.slice/pyswarm-cgroup.service"
         ),
     ],
 )
-def test_all_containers_have_one_parent(configured: str, given: str, is_occupied: bool, place: CgroupParent):
-    assert choose_parent(configured, given, is_occupied=is_occupied) == place
+def test_all_containers_have_one_parent(configured: str, delegated_root: str, is_occupied: bool, place: CgroupParent):
+    assert choose_parent(configured, delegated_root, is_occupied=is_occupied) == place
 
 
 @pytest.mark.parametrize("proc_cgroup", [f"0::/{GIVEN}\n", f"4:memory:/{GIVEN}\n1:name=systemd:/{GIVEN}\n"])
@@ -33,7 +33,7 @@ def test_the_unit_records_the_delegated_cgroup(proc_cgroup: str, tmp_path: Path)
     (tmp_path / "cgroup" / GIVEN).mkdir(parents=True)
     assert find_parent("pyswarm", layout, file) == CgroupParent("pyswarm")
     file.write_text(proc_cgroup)
-    assert find_parent("pyswarm", layout, file).given == GIVEN
+    assert find_parent("pyswarm", layout, file).delegated_root == GIVEN
     (tmp_path / "cgroup/pyswarm/a container").mkdir(parents=True)
     assert find_parent("pyswarm", layout, file) == CgroupParent("pyswarm")
 

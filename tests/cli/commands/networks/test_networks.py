@@ -151,7 +151,7 @@ def test_connect_and_disconnect_act_on_a_local_container(pyswarm: Any, cluster: 
 def test_connect_waits_until_the_container_has_its_address(
     pyswarm: Any, cluster: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_networks, "LINK_SECONDS", 0.05)
+    monkeypatch.setattr(node_networks, "LINK_TIMEOUT_SECONDS", 0.05)
     pyswarm.ok("network", "connect", "--ip", "127.0.0.1", "back", "own")
     assert "does not have 192.0.2.99" in pyswarm.fails("network", "connect", "--ip", "192.0.2.99", "back", "own")
 

@@ -10,12 +10,14 @@ def line(task: str, at: float, text: str) -> LogMessage:
     return LogMessage(task_id=task, timestamp=at, stream="stdout", data=text.encode())
 
 
-async def read(*messages: LogMessage, held_max: int = 10**6) -> list[str]:
+async def read(*messages: LogMessage, max_buffered_bytes: int = 10**6) -> list[str]:
     async def arriving() -> AsyncIterator[LogMessage]:
         for message in messages:
             yield message
 
-    return [m.note or m.data.decode() async for m in in_timestamp_order(arriving(), held_max=held_max)]
+    return [
+        m.note or m.data.decode() async for m in in_timestamp_order(arriving(), max_buffered_bytes=max_buffered_bytes)
+    ]
 
 
 async def test_the_earliest_line_comes_first():
@@ -30,8 +32,12 @@ async def test_the_lines_of_a_task_keep_their_order_when_its_clock_was_set_back(
 
 
 async def test_the_line_buffer_is_bounded():
-    assert await read(*(line("a", n, str(n)) for n in (3.0, 4.0, 1.0)), held_max=600) == ["3.0", "4.0", "1.0"]
-    assert await read(line("b", 3.0, "3"), line("c", 4.0, "4"), line("a", 1.0, "1"), held_max=600) == ["3", "1", "4"]
+    assert await read(*(line("a", n, str(n)) for n in (3.0, 4.0, 1.0)), max_buffered_bytes=600) == ["3.0", "4.0", "1.0"]
+    assert await read(line("b", 3.0, "3"), line("c", 4.0, "4"), line("a", 1.0, "1"), max_buffered_bytes=600) == [
+        "3",
+        "1",
+        "4",
+    ]
 
 
 async def test_missing_logs_are_reported_last():

@@ -19,8 +19,8 @@ from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.dispatcher.trust_reports import (
     TURNS_PER_SECOND,
+    RenewalSlots,
     TrustReport,
-    Turns,
     expected_trust_report,
     is_report_due,
     stored_report,
@@ -248,6 +248,6 @@ async def test_agents_that_ask_all_at_once_renew_in_turns():
 
 
 def test_a_node_that_keeps_asking_does_not_delay_the_others():
-    turns = Turns()
+    turns = RenewalSlots()
     assert {turns.wait_seconds("eager", now=1.0, at_least_seconds=2.0) for _ in range(100)} == {2.0}
     assert turns.wait_seconds("other", now=1.0) == pytest.approx(2.0 + 1 / TURNS_PER_SECOND)

@@ -31,7 +31,7 @@ from pyswarm.worker.agent.dispatcher import session as module
 from pyswarm.worker.agent.dispatcher.contact import Contact
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
 from pyswarm.worker.agent.dispatcher.session import Sessions
-from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.secrets.files import SecretFiles
 from pyswarm.worker.volumes.kept import KeptVolumes
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
@@ -140,7 +140,7 @@ class Secrets(SecretFiles):
 class TracedAgent(Agent):
     trace: list[str]
 
-    def assign(self, assignment: Accepted) -> None:
+    def assign(self, assignment: AcceptedTask) -> None:
         self.trace.append(f"assign {assignment.task.id}")
         super().assign(assignment)
 
@@ -437,7 +437,7 @@ async def test_a_node_that_shuts_down_stops_its_tasks_and_starts_and_reports_non
         await world.agent.end_tasks()
     assert world.runtime.kept["t1"].state == runtime_pb2.STOPPED
     other = a_task("t2", service=WEB, node="n1", state=TaskState.ASSIGNED)
-    world.agent.assign(Accepted(task=other, spec=WEB.spec.task_template, status=other.status))
+    world.agent.assign(AcceptedTask(task=other, spec=WEB.spec.task_template, status=other.status))
     assert [(each.task.id, each.status.state) for each in world.journal.load()] == [("t1", TaskState.SHUTDOWN)]
     # A new session begins with every status: this one had none left to report.
     world.dispatcher.scripts[1].put_nowait(None)

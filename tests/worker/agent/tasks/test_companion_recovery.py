@@ -16,13 +16,13 @@ from pyswarm.proto.model.spec import Companion
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks import controller
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 
 COMPANIONS = (init("a", mounts=(LOCAL,)), sidecar("proxy"), init("b"), sidecar("shipper"))
 OLD, NEW = task_with(id="old", mounts=(LOCAL,)), task_with(*COMPANIONS)
 
 
-def stopped(task: Accepted) -> Accepted:
+def stopped(task: AcceptedTask) -> AcceptedTask:
     return replace(task, task=replace(task.task, desired_state=TaskState.SHUTDOWN))
 
 
@@ -33,7 +33,7 @@ class Scenario:
         self.node, self.fault, self.point = node, fault, point
         self.is_reached = False
         self._points = count()
-        self._assigned: list[Accepted] = []
+        self._assigned: list[AcceptedTask] = []
         self._restart: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
@@ -49,7 +49,7 @@ class Scenario:
         assert not any((node.runtime.alive(), node.volumes.tasks, node.network.attached))
         await self._assign()
 
-    async def _assign(self, *tasks: Accepted) -> None:
+    async def _assign(self, *tasks: AcceptedTask) -> None:
         self._assigned = list(tasks)
         self.node.agent.assign_all(tasks)
         await elapse(15)

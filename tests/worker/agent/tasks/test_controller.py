@@ -23,7 +23,7 @@ from pyswarm.proto.model.states import MountType, TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.tasks import controller as module
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.secrets.files import SecretFiles
 
 
@@ -222,7 +222,7 @@ class Files(SecretFiles):
         return ("SIGHUP",) if is_new else ()
 
 
-def with_key(driven: TaskHarness, id: str) -> Accepted:
+def with_key(driven: TaskHarness, id: str) -> AcceptedTask:
     file = FileTarget("key", in_place=True, signal="SIGHUP")
     container = ContainerSpec(image="web:1", secrets=(SecretReference(id, "key", file),))
     return replace(driven.accepted, spec=replace(driven.accepted.spec, container_spec=container))

@@ -15,7 +15,7 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import PublishMode, TaskState
 from pyswarm.worker.agent.tasks import host_ports
-from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.agent.tasks.network_request import published_ports
 
 LISTENING, IN_MESH = 40000, 40001
@@ -30,7 +30,7 @@ async def test_tasks_that_start_together_get_different_free_ports_and_keep_them(
             raise AlreadyExists("in use")
 
     async def start(task_id: str) -> None:
-        accepted = Accepted(a_task(task_id), TaskSpec(), (a_port(0, 80), a_port(0, 81)))
+        accepted = AcceptedTask(a_task(task_id), TaskSpec(), (a_port(0, 80), a_port(0, 81)))
         chosen = await host_ports.choose_host_ports(accepted, context)
         context.journal.write(replace(accepted, status=TaskStatus(host_ports=chosen)))
 

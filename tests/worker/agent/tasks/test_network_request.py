@@ -17,7 +17,7 @@ from pyswarm.proto.model.states import PublishMode, TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks import listening
 from pyswarm.worker.agent.tasks.container_config import container_config
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.network_request import (
     drain_delay_seconds,
     expected_ports,
@@ -26,15 +26,17 @@ from pyswarm.worker.agent.tasks.network_request import (
 )
 from pyswarm.worker.network import socket_tables
 from pyswarm.worker.network.container_links import NetworkAddress
-from pyswarm.worker.network.port import Joined
+from pyswarm.worker.network.port import JoinedNetwork
 
 WEB = PortConfig(target_port=80, published_port=8080)
 
 
-def on(*networks: str, addresses: tuple[str, ...] = (), ports: tuple[PortConfig, ...] = (), **container) -> Accepted:
+def on(
+    *networks: str, addresses: tuple[str, ...] = (), ports: tuple[PortConfig, ...] = (), **container
+) -> AcceptedTask:
     references = tuple(NetworkReference(name if name in ("host", "none") else f"id-{name}", name) for name in networks)
     task = replace(a_task("t1", service=a_service("web")), addresses=addresses)
-    return Accepted(task, TaskSpec(ContainerSpec(**container), networks=references), ports, "web")
+    return AcceptedTask(task, TaskSpec(ContainerSpec(**container), networks=references), ports, "web")
 
 
 def test_a_task_has_one_address_on_each_of_its_networks():
@@ -79,20 +81,22 @@ def test_ports_are_ignored_on_the_host_network():
         pytest.param(on("a", addresses=("10.0.0.2",), command=("sh",)), set(), id="another program than the image's"),
     ],
 )
-def test_expected_ports_are_the_published_or_else_the_exposed_ones(task: Accepted, ports: set[int]):
+def test_expected_ports_are_the_published_or_else_the_exposed_ones(task: AcceptedTask, ports: set[int]):
     assert expected_ports(task, exposed=[5432]) == ports
 
 
 def test_a_container_on_a_network_uses_the_nodes_dns_server_and_its_hostname_is_its_first_address():
     task = on("a", addresses=("10.0.0.2",), dns_servers=("9.9.9.9",), hostname="db")
-    joined = Joined("/netns", "10.0.0.2", "172.30.0.1", has_names=True)
+    joined = JoinedNetwork("/netns", "10.0.0.2", "172.30.0.1", has_names=True)
     config = container_config(task, node_id="n1", node=NodeDescription(), joined=joined)
     assert (list(config.dns_servers), list(config.extra_hosts)) == (["127.0.0.11"], ["db:10.0.0.2"])
     assert network_request_of(task).dns_servers == ("9.9.9.9",)
 
 
 def test_a_container_on_the_machines_network_has_the_machines_name():
-    config = container_config(on("host"), node_id="n1", node=NodeDescription(hostname="w1"), joined=Joined("host"))
+    config = container_config(
+        on("host"), node_id="n1", node=NodeDescription(hostname="w1"), joined=JoinedNetwork("host")
+    )
     assert (config.hostname, config.network_namespace) == ("w1", "host")
 
 

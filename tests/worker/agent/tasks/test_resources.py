@@ -12,7 +12,7 @@ from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.confinement import Confinement
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.resources import Prepared, TaskResource
 
 NAMES = ("image", "network", "files", "container")
@@ -29,7 +29,7 @@ class TracedResource:
         self._trace = trace
         self._prepares = prepares
 
-    async def prepare(self, task: Accepted, given: Prepared) -> Prepared:
+    async def prepare(self, task: AcceptedTask, given: Prepared) -> Prepared:
         self._trace.append(self._name)
         if self._prepares() == "never":
             await asyncio.Event().wait()

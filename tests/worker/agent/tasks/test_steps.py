@@ -49,9 +49,9 @@ V = HealthState
         pytest.param(S.STARTING, V.PASSING, True, False, Step.RUN, id="and then it does"),
         pytest.param(S.STARTING, V.FAILING, True, False, Step.UNHEALTHY, id="one that never gets well is stopped"),
         pytest.param(S.RUNNING, V.FAILING, True, True, Step.UNHEALTHY, id="one that fell ill is stopped"),
-        pytest.param(S.RUNNING, V.PASSING, False, True, Step.SHUT, id="one that is not ready gets no connections"),
+        pytest.param(S.RUNNING, V.PASSING, False, True, Step.UNPUBLISH, id="one that is not ready gets no connections"),
         pytest.param(S.RUNNING, V.PASSING, False, False, Step.WAIT, id="until it is"),
-        pytest.param(S.RUNNING, V.PASSING, True, False, Step.OPEN, id="and gets them again"),
+        pytest.param(S.RUNNING, V.PASSING, True, False, Step.REPUBLISH, id="and gets them again"),
     ],
 )
 def test_probe_results_decide_the_step(state, health, is_ready, is_open, step):

@@ -17,7 +17,7 @@ from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 
 
 class SlowRuntime(FakeRuntime):
@@ -32,7 +32,7 @@ class SlowRuntime(FakeRuntime):
         return await super().stop(container_id, grace_seconds=grace_seconds)
 
 
-def assigned(task_id: str, desired: TaskState = TaskState.RUNNING, *, mounts: tuple[Mount, ...]) -> Accepted:
+def assigned(task_id: str, desired: TaskState = TaskState.RUNNING, *, mounts: tuple[Mount, ...]) -> AcceptedTask:
     return replace(agent_on_fakes.assigned(task_id, desired, mounts=mounts), service_name="web")
 
 

@@ -30,13 +30,13 @@ from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.tasks.container_config import container_config
-from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.docker.engine.create_request import DEFAULT_PIDS, create_request, discarded_settings
 from pyswarm.worker.docker.engine.fields import unsupported_settings
 from pyswarm.worker.docker.engine.info import EngineInfo
 from pyswarm.worker.docker.engine.inspection import DIGEST_LABEL
 from pyswarm.worker.docker.engine.windows_files import plan_files
-from pyswarm.worker.network.port import Joined
+from pyswarm.worker.network.port import JoinedNetwork
 
 LINUX, WINDOWS = (EngineInfo(os_type=name, cpus=4, log_driver="json-file") for name in ("linux", "windows"))
 on_both = pytest.mark.parametrize("engine", [LINUX, WINDOWS], ids=["linux", "windows"])
@@ -135,7 +135,9 @@ def is_scheduled(task: TaskSpec, engine: EngineInfo) -> bool:
 
 def translate(task: TaskSpec, engine: EngineInfo) -> dict[str, Any] | None:
     """Return the create request, or None if it is refused."""
-    config = container_config(Accepted(Task(id="t1"), task), node_id="n1", node=NodeDescription(), joined=Joined(""))
+    config = container_config(
+        AcceptedTask(Task(id="t1"), task), node_id="n1", node=NodeDescription(), joined=JoinedNetwork("")
+    )
     try:
         request = create_request("t1", config, engine=engine, node_id="n1", ports=())
     except FailedPrecondition:

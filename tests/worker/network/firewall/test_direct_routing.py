@@ -11,7 +11,7 @@ from lib.network.routed_node import LAN, LAN6, NODE, NODE6, NODE_PRIVATE, Routed
 
 from pyswarm.proto.model.network_views import Share
 from pyswarm.worker.network.host.ipam import SUBNET6
-from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.host.plan import IPV4
 from pyswarm.worker.network.kernel.conntrack import Conntrack
 from pyswarm.worker.network.mesh.path_addresses import path_address
@@ -32,7 +32,7 @@ def test_no_kind_of_container_is_reachable_at_its_own_address(node: RoutedNode):
                 if network != "bridge":
                     assert is_open(node.lan, NODE6, 8080 + number, inside, 80), network
                     targets[node.bridge_address(network, ipv6=True)] = inside
-            task = await node.networks.host.attach("task", Joining(is_apart=True))
+            task = await node.networks.host.attach("task", AttachOptions(is_apart=True))
             targets[task.address] = task.namespace
             for address, inside in targets.items():
                 assert is_closed(node.lan, address, 80, inside), f"the target of a published port at {address}"
@@ -74,8 +74,8 @@ def test_gateway_addresses_answer_containers_and_the_node_only(node: RoutedNode)
         async with node.worker():
             await node.create_network("user", ipv6=True)
             web = await node.start("web", "user")
-            (presence,) = node.networks.standalone.present.values()
-            await node.networks.host.attach("task", Joining(has_ipv6=True))
+            (presence,) = node.networks.standalone.by_id.values()
+            await node.networks.host.attach("task", AttachOptions(has_ipv6=True))
             of_network = (presence.seats[0].network.gateway, presence.seats[0].gateway6)
             for gateway in (node.networks.host.gateway, *of_network, str(SUBNET6.network_address + 1)):
                 assert is_open(web, gateway, 53, node.host)

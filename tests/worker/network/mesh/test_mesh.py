@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer, Share
 from pyswarm.worker.network.datapath import describe
 from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
-from pyswarm.worker.network.host_network import Joining
+from pyswarm.worker.network.host_network import AttachOptions
 from pyswarm.worker.network.kernel import dumps
 from pyswarm.worker.network.mesh.device import ROUTING_TABLE
 from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
@@ -38,7 +38,7 @@ from pyswarm.worker.network.views import NetworkUpdate
 pytestmark = pytest.mark.kernel
 
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
-ON_NETWORK = Joining(link="eth1", is_apart=True, has_ipv6=True)
+ON_NETWORK = AttachOptions(link="eth1", is_apart=True, has_ipv6=True)
 
 
 def both(port: int) -> list[tuple[str, int, int]]:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.worker.network.datapath import wireguard
-from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
+from pyswarm.worker.network.overlay.layout import ENCRYPTION_DEVICE
 
 pytestmark = pytest.mark.kernel
 
@@ -27,7 +27,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 
 
 def test_the_rules_know_the_encrypting_device_by_its_name() -> None:
-    assert wireguard.DEVICE == ENCRYPTING_DEVICE
+    assert wireguard.DEVICE == ENCRYPTION_DEVICE
 
 
 def test_an_encrypted_network_is_routed_only_through_the_encrypting_device(nodes: Nodes) -> None:
@@ -36,7 +36,7 @@ def test_an_encrypted_network_is_routed_only_through_the_encrypting_device(nodes
     assert observed_source(client, server, SERVER.address, at="10.0.47.1") == CLIENT.address
     assert observed_source(client, server, "fd00:c::3") == "fd00:c::2"
     assert "mtu 1390" in client.ip("link", "show", "eth0")
-    assert "mtu 1440" in nodes[1].router.ip("link", "show", ENCRYPTING_DEVICE)
+    assert "mtu 1440" in nodes[1].router.ip("link", "show", ENCRYPTION_DEVICE)
 
 
 def test_a_peer_without_a_key_gets_no_route_and_the_device_goes_with_the_last_peer(nodes: Nodes) -> None:
@@ -45,7 +45,7 @@ def test_a_peer_without_a_key_gets_no_route_and_the_device_goes_with_the_last_pe
     nodes.send_update(NetworkViewUpdate("secret", peers=(replace(nodes[2].peer, public_key=""),)), only=[1])
     with pytest.raises(ConnectionRefusedError):
         client.call(SERVER.address, port)
-    assert ENCRYPTING_DEVICE not in nodes[1].router.ip("link")
+    assert ENCRYPTION_DEVICE not in nodes[1].router.ip("link")
     nodes.send_update(NetworkViewUpdate("secret", peers=(nodes[2].peer,)), only=[1])
     client.call(SERVER.address, port)
     assert nodes[1].cable.peers == {2}

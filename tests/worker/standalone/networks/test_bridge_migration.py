@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.standalone import StandaloneEndpoint, StandaloneSpec
-from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.standalone.containers import SandboxFiles
 from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment
 from pyswarm.worker.network.views import NetworkUpdate
@@ -29,14 +29,14 @@ async def start_routed(node: RoutedNode, name: str, address: str, port: int) -> 
     sandbox = Sandbox(
         container_id(name),
         name,
-        joining=Joining("eth1", is_apart=True),
+        joining=AttachOptions("eth1", is_apart=True),
         seats=(attachment,),
         ports=published(port, "0.0.0.0"),
         has_names=True,
     )
     async with node.own.provider.locked() as networks:
         networks.take(NetworkUpdate(networks=(NetworkViewUpdate("routed", attachment.network),)))
-        await networks.in_force()
+        await networks.wait_until_applied()
         sandbox = await networks.standalone.put(sandbox)
     SandboxFiles(node.paths).write(replace(sandbox, seats=(replace(attachment, network_id=network.id),)))
     node.specs[name] = StandaloneSpec(name, endpoints=(StandaloneEndpoint("user"),), ports=published(port))

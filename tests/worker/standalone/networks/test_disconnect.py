@@ -126,7 +126,7 @@ def test_a_failed_disconnect_leaves_the_container_connected(node: RoutedNode, mo
             with pytest.raises(OSError, match="no space"):
                 await disconnect(node, "bridge")
             assert_online(node, web)
-            assert node.networks.standalone.present[WEB].address == node.bridge_address("web")
+            assert node.networks.standalone.by_id[WEB].address == node.bridge_address("web")
 
     node.run(scenario)
 

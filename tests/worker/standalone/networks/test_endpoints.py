@@ -292,7 +292,7 @@ def test_containers_go_on_while_workers_and_a_cluster_with_the_same_subnet_come_
             network = await nets.enter_cluster(DataPath(), NO_MANAGERS)
             await as_agent(network)
             keeping = group.create_task(network.run())
-            await network.in_force()
+            await network.wait_until_applied()
             for name in ("web", "other"):
                 await nets.leave(id_of(name))
             assert (await network.join(on_same)).address == "172.18.0.2"
