@@ -62,9 +62,9 @@ async def create_member(
 
 
 def _detect_data_path(paths: NodePaths, node: NodeRecord) -> DataPath:
-    # A route to a local address has that address as its source, but the advertised address may belong to a router.
-    towards = node.advertise_addr or (node.managers[0].addr if node.managers else "")
-    return detect_data_path(paths, address=node.data_path_addr, towards=towards)
+    # Use the source address of the route to the advertised address, which may belong to a router (NAT).
+    destination = node.advertise_addr or (node.managers[0].addr if node.managers else "")
+    return detect_data_path(paths, address=node.data_path_addr, towards=destination)
 
 
 class NativeMember:
@@ -175,7 +175,7 @@ class NativeMember:
 
     async def leave(self) -> None:
         """Leave the cluster: notify the managers if they are reachable, and clean up locally in any case."""
-        await self._member.announce_leave(self._leave_group)
+        await self._member.announce_leave(self._leave_raft)
         await self._agent.remove_everything()
 
     async def end_tasks(self) -> None:
@@ -193,7 +193,7 @@ class NativeMember:
             signal.raise_signal(signal.SIGTERM)
         return describe_node(self._declared, current if current.address else self._data_path)
 
-    async def _leave_group(self) -> None:
+    async def _leave_raft(self) -> None:
         """Leave the Raft group via the local manager, which has the certificate. A locked manager does not respond."""
         if not self._role.may_be_manager:
             return

@@ -20,9 +20,9 @@ class Coalescer(Generic[T]):
 
     async def outcome(self) -> T:
         """Return the result, or raise the error, of a run that began after this call."""
-        needed = self._runs_started + 1
+        min_run_number = self._runs_started + 1
         async with self._lock:
-            if self._last[0] < needed:
+            if self._last[0] < min_run_number:
                 self._last = await self._run_once()
         _, result, failure = self._last
         if failure is not None:

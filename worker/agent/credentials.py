@@ -38,7 +38,7 @@ class Credentials:
         self._contact = contact
         self._is_renewed = asyncio.Event()
         self._installed = b""
-        """The installed certificate, cached so that the periodic check of its age works even if the disk fails."""
+        """The installed certificate, cached so that its age can still be checked if the disk fails."""
         self._update_lock = asyncio.Lock()
         """Held during a renewal and a change of the bundle, so that neither undoes the other."""
         self._clock = clock
@@ -123,7 +123,7 @@ class Credentials:
                 return await renew_expired(address, expired, csr_pem)
             except Unavailable as error:
                 failure = error if failure is None or not isinstance(error, Unreachable) else failure
-        assert failure is not None, "a pool has an address"
+        assert failure is not None, "a pool always has at least one address"
         raise failure
 
     def _certificate(self) -> bytes:

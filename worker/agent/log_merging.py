@@ -85,7 +85,7 @@ class TaskLogReader:
             options.tail, options.since = -1, since
 
     async def _next_run(self, task_id: str, id: str, *, after: float, until: float) -> float:
-        """Wait for a run other than the one that started at `after`, and return its start time; 0 if none will come."""
+        """Wait until the container's start time differs from `after` and return it; 0 if it will not start again."""
         try:
             async with asyncio.timeout(until - SYSTEM_CLOCK.now() if until else None):
                 while (started_at := self._started_at(id)) in (0.0, after):

@@ -52,7 +52,7 @@ async def read_log(
     runtime: RuntimePort, waiter: ContainerWaiter, task_id: str, options: pb.LogOptions, *, container_id: str = ""
 ) -> AsyncIterator[pb.LogMessage]:
     """Yield the output of a task's container, in batches and without duplicates. An error ends it with a note."""
-    sent, tail, since = LogDeduplicator(), options.tail, options.since
+    deduplicator, tail, since = LogDeduplicator(), options.tail, options.since
     while True:
         try:
             async for record in runtime.logs(
@@ -61,7 +61,7 @@ async def read_log(
                 # A runtime of an older version sends a line at a time.
                 single_line = [LogLines(timestamp=record.timestamp, stream=record.stream, data=record.data)]
                 message = pb.LogMessage(task_id=task_id, pieces=record.pieces or single_line, details=record.details)
-                unsent = sent.filter_new(message) if options.follow else message
+                unsent = deduplicator.filter_new(message) if options.follow else message
                 if unsent is not None:
                     yield unsent
             return
@@ -70,11 +70,11 @@ async def read_log(
                 yield pb.LogMessage(task_id=task_id, note=f"logs of task {task_id}: {error.message}. {error.remedy}")
                 return
             if isinstance(error, NotFound):
-                if sent.latest or container_id:
+                if deduplicator.latest or container_id:
                     return  # it was removed meanwhile
                 await waiter.wait(task_id)
             else:
                 await asyncio.sleep(RETRY_SECONDS)
-        if sent.latest:
-            sent.restart()
-            tail, since = -1, sent.since(task_id)
+        if deduplicator.latest:
+            deduplicator.restart()
+            tail, since = -1, deduplicator.since(task_id)

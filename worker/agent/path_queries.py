@@ -17,7 +17,7 @@ log = get_logger(__name__)
 TIMEOUT_SECONDS = 3.0
 """The maximum time that a manager waits for an answer."""
 CONCURRENT_CHECKS_MAX = 8
-"""A stat on a file system whose server is down blocks its thread until the server is back."""
+"""Limits blocked threads: a stat on a file system whose server is down blocks until the server is back."""
 
 
 class PathQueryHandler:

@@ -98,7 +98,7 @@ def _resolve_on(networks: Sequence[Network], name: bytes, stack: str) -> _Match 
         return _Match(task_services[0], _serving_addresses(*task_services))
     if service_match is not None and service_match[1][0].stack == stack:
         return _match_services(*service_match, name)
-    # A slot of the client's own stack that has no task must not resolve to another stack's.
+    # If a slot of the client's own stack has no task, its name must not resolve to another stack's task.
     if slot_match := _slot_services(networks, name, stack):
         network, services = slot_match
         if all(service.stack == stack for service in services):

@@ -30,14 +30,14 @@ from pyswarm.worker.network.views import Changes, Views
 T = TypeVar("T")
 
 IDLE_CHECK_SECONDS = 30.0
-"""The server stops only after two checks find no network, because starting it costs as much as ten container starts."""
+"""The server stops only after two checks find no network, because it is slow to start (ten container starts)."""
 
 REPAIR_SECONDS = 4.0
 
 _RATE_LIMIT_TABLE = Table("ip", rules.TABLE)
 
 START_SECONDS = 15.0
-"""Longer than it takes to restart pyswarmd."""
+"""How long to wait for the server to start. This is longer than a restart of pyswarmd takes."""
 RETRY_SECONDS = 0.25
 WITHDRAW_SECONDS = 2.0
 
@@ -61,7 +61,7 @@ class DnsController:
         """The inode of the overlay namespace that has the rate limit."""
         self._rate_limit_rules = dumps.RuleCounts()
         self._idle_checks_left = 0
-        """For this many more checks, the file and the server stay although there is no network."""
+        """How many more idle checks the file and the server are kept for, after the last network was removed."""
 
     async def converge(self, views: Views) -> None:
         had_file = self._paths.names_file.exists()
@@ -119,16 +119,16 @@ class DnsController:
             redirects = (*redirects, *dns_servers)
         # A query forwarded to that address would loop back here.
         servers = tuple(ip for ip in map(_normalize_address, dns_servers) if ip != EMBEDDED_DNS_ADDRESS)
-        admitted = Admitted(
+        registration = Admitted(
             container_id, _normalize_address(address), str(namespace), servers, tuple(dns_search), links=tuple(links)
         )
         redirected = redirects and [ip for ip in map(_normalize_address, redirects) if _can_be_redirected(ip)]
-        await self._in_thread(lambda: self._admit(admitted, redirected))
+        await self._in_thread(lambda: self._register(registration, redirected))
         await self._activation.ensure_started()
 
     async def dismiss(self, container_id: str) -> None:
         """Unregister a container. If it started without a network, it goes back to querying its own DNS servers."""
-        await self._in_thread(lambda: self._dismiss(container_id))
+        await self._in_thread(lambda: self._unregister(container_id))
 
     async def close(self) -> None:
         """Close the names file. The server keeps running."""
@@ -163,18 +163,18 @@ class DnsController:
             self._file.remove()
         return is_last
 
-    def _admit(self, admitted: Admitted, redirects: Sequence[str] | None) -> None:
+    def _register(self, registration: Admitted, redirects: Sequence[str] | None) -> None:
         if self._views is None or not self._views.networks:
             raise FailedPrecondition("this node has no network", remedy="Connect the container to one first.")
-        before = self._clients.get(admitted.container_id)
+        before = self._clients.get(registration.container_id)
         old_redirects = before.redirects if before is not None else ()
-        admitted = admitted._replace(redirects=old_redirects if redirects is None else redirects)
-        if servers := [IPv4Address(ip) for ip in admitted.redirects]:
-            _run_in(Path(admitted.namespace), rules.redirect_table(IPv4Address(admitted.address), servers))
+        registration = registration._replace(redirects=old_redirects if redirects is None else redirects)
+        if servers := [IPv4Address(ip) for ip in registration.redirects]:
+            _run_in(Path(registration.namespace), rules.redirect_table(IPv4Address(registration.address), servers))
         elif old_redirects:
-            _run_in(Path(admitted.namespace), rules.DELETE_TABLE)
-        self._clients[admitted.container_id] = admitted
-        self._write([admitted])
+            _run_in(Path(registration.namespace), rules.DELETE_TABLE)
+        self._clients[registration.container_id] = registration
+        self._write([registration])
         self._ensure_rate_limit()
 
     def _ensure_rate_limit(self) -> None:
@@ -187,18 +187,18 @@ class DnsController:
     def _restore_rate_limit(self) -> None:
         overlay = self._paths.overlay_namespace
         if not namespaces.is_pinned(overlay):
-            return  # the overlay pins it again
+            return  # the overlay's own repair restores the bind mount
         is_damaged = not namespaces.visit(overlay, self._rate_limit_rules.is_intact)
         if is_damaged:
             self._rate_limited_inode = 0
         self._ensure_rate_limit()
         log_restored([f"nftables table {_RATE_LIMIT_TABLE}"] if is_damaged else [], namespace="overlay")
 
-    def _dismiss(self, container_id: str) -> None:
-        if (admitted := self._clients.get(container_id)) is None:
+    def _unregister(self, container_id: str) -> None:
+        if (registration := self._clients.get(container_id)) is None:
             return
-        if admitted.redirects and namespaces.is_pinned(Path(admitted.namespace)):
-            _run_in(Path(admitted.namespace), rules.DELETE_TABLE)
+        if registration.redirects and namespaces.is_pinned(Path(registration.namespace)):
+            _run_in(Path(registration.namespace), rules.DELETE_TABLE)
         del self._clients[container_id]
         self._write([Dismissed(container_id)])
 

@@ -14,7 +14,7 @@ CONGESTED_FRACTION = 1 / 8
 """The socket counts as congested when its buffer is this full: a few thousand queries, or at most 0.1 s of work."""
 MUTED_MAX = 256
 COUNTED_MAX = 1_024
-"""Beyond this the counts are halved, so that a client that starts flooding later is soon among the busiest."""
+"""Above this many queries, all counts are halved, so that a client that starts flooding later soon ranks first."""
 
 _SO_ATTACH_FILTER, _SO_MEMINFO = 26, 55
 """asm-generic/socket.h."""

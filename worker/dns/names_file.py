@@ -125,15 +125,15 @@ class Reader:
 
 def admitted_in(path: Path) -> dict[str, records.Admitted]:
     """Return the containers that a previous worker registered as DNS clients, by id."""
-    admitted: dict[str, records.Admitted] = {}
+    clients: dict[str, records.Admitted] = {}
     if path.exists():
         with path.open("rb") as file:
             for record in _records(file):
                 if isinstance(record, records.Admitted):
-                    admitted[record.container_id] = record
+                    clients[record.container_id] = record
                 elif isinstance(record, records.Dismissed):
-                    admitted.pop(record.container_id, None)
-    return admitted
+                    clients.pop(record.container_id, None)
+    return clients
 
 
 def _records(file: BinaryIO) -> Iterator[Record]:

@@ -86,13 +86,15 @@ class Dismissed(NamedTuple):
 Record = Header | Network | Service | Endpoint | Admitted | Gone | Dismissed
 
 _KINDS: Final[dict[str, Any]] = {
-    kind.__name__.lower(): kind for kind in (Header, Network, Service, Endpoint, Admitted, Gone, Dismissed)
+    **{kind.__name__.lower(): kind for kind in (Header, Network, Service, Endpoint)},
+    **{"admitted": Admitted, "gone": Gone, "dismissed": Dismissed},
 }
+_KIND_NAMES: Final = {kind: name for name, kind in _KINDS.items()}
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
 def to_lines(records: Iterable[Record]) -> bytes:
-    return "".join([f"{_encode([type(record).__name__.lower(), *record])}\n" for record in records]).encode()
+    return "".join([f"{_encode([_KIND_NAMES[type(record)], *record])}\n" for record in records]).encode()
 
 
 def from_line(line: bytes) -> Record:

@@ -31,9 +31,9 @@ FINISH_SECONDS = 0.5
 ACCEPT_RETRY_SECONDS = 0.1
 
 DEFAULT_POLICY = ForwardPolicy(0.3, 4.0, wire.SERVFAIL)
-"""Resolvers give up after five seconds."""
+"""The total timeout is below the five seconds after which resolvers give up."""
 SINGLE_LABEL_POLICY = ForwardPolicy(0.3, 2.0, wire.SERVFAIL)
-"""A single-label name is most likely a service that does not exist yet."""
+"""A shorter timeout for a name without dots, which is most likely a service that does not exist yet."""
 SEARCH_DOMAIN_POLICY = ForwardPolicy(0.0, 0.25, wire.NXDOMAIN)
 """For a local name with a search domain appended.
 
@@ -204,9 +204,9 @@ class DnsServer:
 
 def _servers_for(client: Client, host: HostResolver) -> list[Server]:
     """Return the upstream servers. A query must not leave the networks of a container that has only internal ones."""
-    admitted = client.admitted
+    registration = client.admitted
     configured = [
-        Server(ip, admitted.namespace if client.is_container_local(ip) else "") for ip in admitted.dns_servers
+        Server(ip, registration.namespace if client.is_container_local(ip) else "") for ip in registration.dns_servers
     ]
     if all(network.is_internal for network in client.networks):
         return [server for server in configured if server.namespace]

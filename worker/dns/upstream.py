@@ -28,7 +28,7 @@ _TRY_NEXT_CODES = (wire.SERVFAIL, wire.NOTIMP, wire.REFUSED)
 
 
 class Server(NamedTuple):
-    """`namespace` is the container's if the server is queried from there."""
+    """An upstream server. If `namespace` is set, it is queried from that container's network namespace."""
 
     address: str
     namespace: str = ""

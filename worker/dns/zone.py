@@ -151,8 +151,8 @@ class Zone:
 
     def _find(self, source: str) -> Client | None:
         address = IPv4Address(source).packed
-        admitted = self._registered_by_address.get(source)
-        endpoints = self._endpoints.get(admitted.container_id, []) if admitted is not None else []
+        registration = self._registered_by_address.get(source)
+        endpoints = self._endpoints.get(registration.container_id, []) if registration is not None else []
         networks = {network for network, _ in endpoints}
         if not any(endpoint.address == address for _, endpoint in endpoints):
             # It was not registered with this address, or the managers have released the address while it still runs.
@@ -161,14 +161,14 @@ class Zone:
             )
             if source_network is None:
                 return None
-            if admitted is None and (endpoint := source_network.endpoints.get(address)) is not None:
-                admitted = self._registered.get(endpoint.container_id)
+            if registration is None and (endpoint := source_network.endpoints.get(address)) is not None:
+                registration = self._registered.get(endpoint.container_id)
                 endpoints = self._endpoints[endpoint.container_id]
             networks = {source_network, *(network for network, _ in endpoints)}
         return Client(
             tuple(sorted(networks, key=lambda network: network.suffix)),
             max((network.stack_of(endpoint) for network, endpoint in endpoints), default=""),
-            admitted or records.Admitted("", source),
+            registration or records.Admitted("", source),
         )
 
     def _put_endpoint(self, network: Network, record: records.Endpoint) -> None:

@@ -86,7 +86,7 @@ async def run_agent(
                     await member.run_until(stop)
                 waiting.cancel()
     except ExceptionGroup as errors:
-        raise _only_error(errors) from errors
+        raise _unwrap_error(errors) from errors
     finally:
         await client.close()
     log.info("stopped")
@@ -202,7 +202,7 @@ class _ProblemMerger:
         await self._listener.managers_listed(managers)
 
     async def first_session_opened(self) -> None:
-        # The problem may be that of an earlier `ClusterMember`, which the new one would not clear.
+        # Clear any problem that an earlier `ClusterMember` reported, because the new one does not know about it.
         await self.problem_changed(None)
         await self._listener.first_session_opened()
 
@@ -225,7 +225,7 @@ async def _call(wait_for_stop: Callable[[], Awaitable[Stop]]) -> Stop:
     return await wait_for_stop()
 
 
-def _only_error(errors: ExceptionGroup[Exception]) -> Exception:
+def _unwrap_error(errors: ExceptionGroup[Exception]) -> Exception:
     """Return the group's first error if it is one to show to a user, and otherwise the group."""
     first = first_error(errors)
     return first if isinstance(first, SwarmError | OSError) else errors

@@ -22,7 +22,7 @@ log = get_logger(__name__)
 RETRY_SECONDS: Final = 1.0
 RESPONSE_SECONDS: Final = 3.0
 ABANDON_SECONDS: Final = 30.0
-"""Longer than a restart of the Engine, which gives its containers 10 s to stop."""
+"""How long the Engine may be down. This exceeds a restart, in which it gives its containers 10 s to stop."""
 
 ReportProblem = Callable[[SwarmError | None], Awaitable[None]]
 
@@ -49,8 +49,10 @@ class EngineMonitor:
 
     def __init__(self, client: EngineClient, info: EngineInfo, report: ReportProblem) -> None:
         self._client, self._info, self._report = client, info, report
-        self._hung = Unavailable(f"Docker Engine at {client.address} does not respond", remedy=ENGINE_LOG_REMEDY)
-        self._conditions = ConditionMonitor([Probe("engine", self._probe, lambda: _findings(self._hung))])
+        self._timeout_error = Unavailable(
+            f"Docker Engine at {client.address} does not respond", remedy=ENGINE_LOG_REMEDY
+        )
+        self._conditions = ConditionMonitor([Probe("engine", self._probe, lambda: _findings(self._timeout_error))])
         self._is_responding = True
         self._down_since: float | None = None
         self.has_changed = asyncio.Event()
@@ -76,7 +78,7 @@ class EngineMonitor:
                 self.has_changed.set()
         except TimeoutError:
             self._down_since = None
-            return await self._failed(self._hung)
+            return await self._failed(self._timeout_error)
         except SwarmError as error:
             self._record_down()
             return await self._failed(error)

@@ -83,9 +83,9 @@ class ImageDistribution:
                     for key in to_hold.keys() - hold_tasks.keys():
                         hold_tasks[key] = group.create_task(hold(to_hold[key]), name=f"keep-{key[0]}")
                     should_serve = bool(self.port) and any(image.may_be_asked_for for image in images)
-                    is_done = await self._set_serving(enabled=should_serve)
+                    succeeded = await self._set_serving(enabled=should_serve)
                     with suppress(TimeoutError):
-                        async with asyncio.timeout(None if is_done else RETRY_SECONDS):
+                        async with asyncio.timeout(None if succeeded else RETRY_SECONDS):
                             await self.assigned.changed.wait()
         finally:
             await self._set_serving(enabled=False)

@@ -274,13 +274,13 @@ class _Relay:
 
     async def run(self, runtime: "layers_pb2_grpc.LayerExchangeAsyncStub") -> bool:
         """Return whether the layer is stored; False if another pull has taken over. Raises the runtime's errors."""
-        is_decided, is_stored = asyncio.Event(), False
-        call = runtime.ReceiveLayer(self._chunks(is_decided))
+        may_send, is_stored = asyncio.Event(), False
+        call = runtime.ReceiveLayer(self._chunks(may_send))
         try:
             async for step in call:
                 is_stored = step.is_stored
                 if step.is_wanted:
-                    is_decided.set()
+                    may_send.set()
                 elif not is_stored:
                     self._on_progress(step.received_bytes, step.is_unpacking)
         except SwarmError as error:
@@ -292,14 +292,14 @@ class _Relay:
         finally:
             # gRPC reads the chunks in a task of its own, which outlives a call that the runtime has ended.
             self._ended.set()
-            is_decided.set()
+            may_send.set()
             call.cancel()
         return is_stored
 
-    async def _chunks(self, is_decided: asyncio.Event | None) -> AsyncIterator[pb.LayerChunk]:
+    async def _chunks(self, may_send: asyncio.Event | None) -> AsyncIterator[pb.LayerChunk]:
         yield self._header
-        if is_decided is not None:
-            await is_decided.wait()
+        if may_send is not None:
+            await may_send.wait()
         if self._ended.is_set():
             return
         received = 0

@@ -44,7 +44,7 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
         self._certificates = certificates
         self._is_awaited = is_awaited
         self._bytes_per_second = upload_mbit * 1e6 / 8
-        self._sent_until = 0.0
+        self._next_send_at = 0.0
         self._sent_to_all = 0
         self._readers = Counter[str]()
 
@@ -60,7 +60,7 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
 
     async def ReadLayer(self, request: pb.ImageRequest, context: Any) -> AsyncIterator[pb.LayerChunk]:
         self._check_ticket(request)
-        with self._reading(current_caller().node_id):
+        with self._reader_slot(current_caller().node_id):
             now = asyncio.get_running_loop().time
             sent, started = 0, now()
             while True:
@@ -94,7 +94,7 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
         return pb.ImageRequest(digest=request.digest, diff_id=request.diff_id, wait_seconds=wait)
 
     @contextmanager
-    def _reading(self, node_id: str) -> Iterator[None]:
+    def _reader_slot(self, node_id: str) -> Iterator[None]:
         is_full = node_id not in self._readers and len(self._readers) >= READERS_MAX
         if is_full or self._readers[node_id] >= STREAMS_PER_READER_MAX:
             raise ResourceExhausted("too many concurrent downloads", remedy="Try another node.")
@@ -116,6 +116,6 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
         if self._bytes_per_second:
             now = asyncio.get_running_loop().time()
             # Allow catching up on recently unused bandwidth, because sleeps overshoot.
-            send_at = max(self._sent_until, now - PACING_INTERVAL_SECONDS)
-            self._sent_until = send_at + count / self._bytes_per_second
+            send_at = max(self._next_send_at, now - PACING_INTERVAL_SECONDS)
+            self._next_send_at = send_at + count / self._bytes_per_second
             await asyncio.sleep(send_at - now)

@@ -9,7 +9,7 @@ from typing import Final
 
 WINDOW_SECONDS: Final = 5.0
 MIN_BYTES_PER_SECOND: Final = 500_000
-"""Summed over all of the source's readers: half the capacity of a 10 Mbit/s link."""
+"""The minimum total rate at which a source must send to all its readers: half of a 10 Mbit/s link."""
 SHARING_READERS_MAX: Final = 4
 STALLED_SECONDS: Final = 30.0
 CHUNK_SECONDS: Final = 0.25

@@ -42,8 +42,8 @@ class BackendFilter:
             self._filtered = views
             return views, changes
         by_network = {change.id: change for change in changes.networks}
-        is_recounted, self._unreachable = unreachable != self._unreachable, unreachable
-        if is_recounted:
+        needs_recount, self._unreachable = unreachable != self._unreachable, unreachable
+        if needs_recount:
             unchanged = (ViewChange(id, Delta(view.settings, view.settings)) for id, view in views.networks.items())
             by_network |= {change.id: change for change in unchanged if change.id not in by_network}
         networks, filtered_changes = self._filtered.networks, []
@@ -55,7 +55,7 @@ class BackendFilter:
                 networks = networks.delete(id)
                 change = replace(change, endpoints=tuple(Delta(entry, None) for entry in before.endpoints.values()))
             else:
-                view, change = self._filter_network(before, view, change, is_recounted=is_recounted)
+                view, change = self._filter_network(before, view, change, needs_recount=needs_recount)
                 networks = networks.set(id, view)
             if change.endpoints or change.services or change.settings.old != change.settings.new:
                 filtered_changes.append(change)
@@ -67,11 +67,11 @@ class BackendFilter:
         return self._filtered, replace(changes, networks=tuple(filtered_changes))
 
     def _filter_network(
-        self, before: View | None, view: View, change: ViewChange, *, is_recounted: bool
+        self, before: View | None, view: View, change: ViewChange, *, needs_recount: bool
     ) -> tuple[View, ViewChange]:
         services = self._backends.setdefault(change.id, {})
         addresses = {entry.address for delta in change.endpoints for entry in delta if entry is not None}
-        if is_recounted or change.settings.old != change.settings.new:
+        if needs_recount or change.settings.old != change.settings.new:
             addresses.update(*(backends.unreachable for backends in services.values()))
             services.clear()
             deltas: Iterable[Delta[Endpoint]] = [Delta(None, entry) for entry in view.endpoints.values()]

@@ -83,7 +83,8 @@ class ContainerEnds:
         with namespaces.visit(end.namespace, RtnetlinkSocket) as rtnl:
             repairs = namespaces.visit(end.namespace, lambda: _find_repairs(rtnl, end))
             if repairs and has_net_admin(end.namespace):
-                # Remember this: if a VPN sidecar crashes, the container beside it must not get a direct route back.
+                # Stop repairing it for good: if a VPN sidecar crashes, the other containers must not regain a direct
+                # route.
                 self._self_managed.add(outer_name)
             elif repairs:
                 log_restored(apply_repairs(rtnl, repairs), container=end.container_id)
@@ -115,7 +116,7 @@ def _find_repairs(rtnl: RtnetlinkSocket, end: ContainerEnd) -> Repairs:
     repairs = find_repairs(rtnl, rtnl.existing_link("lo"), LinkState())
     if (link := rtnl.link(end.link)) is not None:
         # `--sysctl net.ipv6.conf.all.disable_ipv6=1` needs no capability.
-        switch = Path("/proc/sys/net/ipv6/conf", end.link, "disable_ipv6")
-        state = end.state if switch.exists() and switch.read_text().strip() == "0" else end.state.without_ipv6()
+        sysctl = Path("/proc/sys/net/ipv6/conf", end.link, "disable_ipv6")
+        state = end.state if sysctl.exists() and sysctl.read_text().strip() == "0" else end.state.without_ipv6()
         repairs |= find_repairs(rtnl, link, state, accepts_other_routes=True)
     return repairs

@@ -38,7 +38,10 @@ def stop_redirecting(namespace: Path) -> None:
 
 
 def _rules(target: IPv4Address, link: str, link_address: IPv4Address) -> str:
-    """`transparent` is the only key of the `socket` expression that also matches opening and closing connections."""
+    """Return the nft script. `socket transparent <= 1` is true whenever a socket matches the packet.
+
+    It is the only key of the `socket` expression that also matches connections that are opening or closing.
+    """
     table = f"{_TABLE}_{link}" if link == PROXY_LINK else _TABLE
     return f"""\
 add table {table}

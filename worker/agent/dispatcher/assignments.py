@@ -67,7 +67,7 @@ class AssignmentUpdate(Struct, frozen=True):
     needs: Mapping[str, Mapping[str, object]] = {}
     """The dependencies, keyed by kind and id."""
     withdrawn: tuple[tuple[str, str], ...] = ()
-    """Kind and id, in removal order: dependencies come after their tasks."""
+    """The kind and id of each item to remove, in order: tasks first, then their dependencies."""
     networks: NetworkUpdate = NetworkUpdate()
 
 

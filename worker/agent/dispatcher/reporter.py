@@ -15,7 +15,7 @@ GATHER_SECONDS = 0.2
 """How long an intermediate state is held back, in case the next one follows."""
 
 _STARTING_STATES = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.STARTING)
-"""A READY task is not among them: it may be waiting for the managers."""
+"""READY is excluded, because a task in that state may be waiting for the managers."""
 
 
 class Reporter:

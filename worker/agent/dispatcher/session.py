@@ -147,7 +147,7 @@ class Sessions:
         self._period_seconds = 0.0
         self._last_response_at = 0.0
         """When the managers last answered, on the loop's clock."""
-        self._opening_seconds = session_open_seconds(0, None)
+        self._open_timeout_seconds = session_open_seconds(0, None)
         self._unanswered = 0
         """The number of unanswered heartbeats since the last timely response."""
         self._is_heartbeat_in_flight = False
@@ -186,14 +186,14 @@ class Sessions:
 
     async def _prepare_retry(self, error: SwarmError, attempt: int) -> None:
         if self._is_reconnecting:
-            self._opening_seconds = session_open_seconds(attempt, self._period_seconds or None)
+            self._open_timeout_seconds = session_open_seconds(attempt, self._period_seconds or None)
             return
         self._contact.failed(error, manager=self._pool.address)
         if self._should_switch_manager(error):
-            self._opening_seconds = session_open_seconds(attempt, self._period_seconds or None)
+            self._open_timeout_seconds = session_open_seconds(attempt, self._period_seconds or None)
             await self._pool.fail_over()
         else:
-            self._opening_seconds = session_reopen_seconds(self._period_seconds)
+            self._open_timeout_seconds = session_reopen_seconds(self._period_seconds)
 
     async def reconnect(self) -> None:
         """Close the connection; the next session goes to the same manager, with the node's current certificates."""
@@ -294,7 +294,7 @@ class Sessions:
 
     async def _first_message(self, stream: SessionStream) -> pb.SessionMessage:
         """Return the first message of the open session; until then, a busy manager reports that the node is queued."""
-        timeout = self._opening_seconds
+        timeout = self._open_timeout_seconds
         while True:
             async with asyncio.timeout(timeout):
                 message = await stream.opening()

@@ -39,7 +39,7 @@ class SessionStream:
         self.reports: asyncio.Queue[pb.UpdateTaskStatusResponse] = asyncio.Queue(1)
         self.assignments: asyncio.Queue[pb.AssignmentsMessage] = asyncio.Queue(ASSIGNMENTS_WAITING_MAX)
         self.session_messages: asyncio.Queue[pb.SessionMessage] = asyncio.Queue(1)
-        """Only the latest is kept, since each is complete."""
+        """Only the latest session message is kept, since each one replaces the previous one."""
 
     def send(self, request: pb.SessionRequest) -> None:
         """Send a request. Only one heartbeat and one batch of reports may be unanswered at a time."""
@@ -48,11 +48,11 @@ class SessionStream:
 
     def send_one_way(self, request: pb.SessionRequest) -> None:
         """Send a request that gets no response. It replaces a queued one of the same kind."""
-        waiting = self._queued_one_way.setdefault(request.WhichOneof("what"), request)
-        if waiting is request:
+        queued = self._queued_one_way.setdefault(request.WhichOneof("what"), request)
+        if queued is request:
             self._outgoing.put_nowait(request)
         else:
-            waiting.CopyFrom(request)
+            queued.CopyFrom(request)
 
     async def opening(self) -> pb.SessionMessage:
         """Return the next message of a session that is not open yet. Raises SessionEnded."""

@@ -22,7 +22,7 @@ from pyswarm.worker.agent.relay.outbox import Outbox
 from pyswarm.worker.network.kernel.namespaces import visit
 
 CONNECT_SECONDS: Final = 5.0
-"""A local connection waits only if the listener's backlog is full."""
+"""The connect timeout. Connecting to a local address blocks only if the listener's backlog is full."""
 
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 
@@ -54,8 +54,8 @@ async def forward_connection(
 
 
 def _namespace_of(container: runtime_pb2.Container) -> Path:
-    pinned = container.config.network_namespace
-    return Path(pinned if pinned.startswith("/") else f"/proc/{container.pid}/ns/net")
+    namespace = container.config.network_namespace
+    return Path(namespace if namespace.startswith("/") else f"/proc/{container.pid}/ns/net")
 
 
 def _connect_locally(port: int) -> socket.socket:

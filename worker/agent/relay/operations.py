@@ -18,7 +18,7 @@ from pyswarm.worker.agent.relay.outbox import Outbox
 from pyswarm.worker.agent.tasks.members import companion_id
 
 _FOREVER_SECONDS: Final = 10.0 * 365 * 86400
-"""A unary call without a deadline would get the default one."""
+"""Stands for "no timeout", because a unary call without a deadline would get the default one."""
 
 _HAS_PROCESS: Final = (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
 
@@ -34,7 +34,7 @@ class Operations:
         self._runtime = runtime
         self._stub = runtime_pb2_grpc.RuntimeStub(runtime)
         self._allows_privileged = allows_privileged
-        self._dial_again = open_stream
+        self._open_stream = open_stream
 
     async def perform(self, request: pb.RelayRequest, inputs: Inputs, outbox: Outbox) -> None:
         """Return when the operation is complete. Raises SwarmError."""
@@ -132,7 +132,7 @@ class Operations:
 
         async def dial_connections() -> None:
             async for message in inputs:
-                self._dial_again(message.connection_id)
+                self._open_stream(message.connection_id)
 
         async def wait_for_exit() -> None:
             await self._stub.WaitContainer(runtime_pb2.ContainerId(id=container.id), timeout=_FOREVER_SECONDS)

@@ -28,7 +28,7 @@ from pyswarm.worker.agent.tasks.resources import Prepared, runtime_wait_reason, 
 log = get_logger(__name__)
 
 INIT_GRACE_SECONDS_MAX: Final = 2.0
-"""An init container serves no requests, and is often a shell loop that ignores its stop signal."""
+"""The stop grace period is short: an init container serves no requests, and often ignores its stop signal."""
 
 SETTLE_SECONDS: Final = 1.0
 """A sidecar without checks is ready after running this long, so that an immediate crash blocks an update."""
@@ -162,7 +162,7 @@ class Sidecar(_Companion):
         self._checks = NO_CHECKS
         self._checked_run: float | None = None
         self._exited_run: float | None = None
-        """The start times of the run that the checks are for, and of the last one whose exit was handled."""
+        """The start times of the run that is being checked, and of the last run whose exit was handled."""
         self._failure = ""
         """Why it was last restarted, until it is ready again."""
         self._delay_seconds = 0.0

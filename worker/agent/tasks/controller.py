@@ -87,7 +87,7 @@ class TaskController:
         return self._record.accepted.spec
 
     def container(self, container_id: str) -> pb.Container | None:
-        """Return the latest known state of the main container, or of one of `companion_ids`."""
+        """Return the latest known state of the main container or of a companion."""
         if self._companions is None or container_id == self.task_id:
             return self._container.latest
         return self._companions.containers[container_id].latest
@@ -311,7 +311,7 @@ class TaskController:
         if self._record.state < TaskState.STARTING:
             self._record_state(TaskState.STARTING, "starting")
         if self._record.state is TaskState.STARTING:
-            # An init container runs only once, like the task.
+            # An init container runs only once, so the journal must record the start durably first.
             self._wait.begin("waiting for the node's disk")
             await self._context.journal.synced()
         await companions.start(index)
@@ -331,7 +331,7 @@ class TaskController:
             await self._context.network.check(published_ports(self._record.accepted))
         elif not has_checks:
             await self._publish_ports()
-        # A task runs only once: the start of its container must be on disk, even after a power failure.
+        # A task runs only once, so the journal must record the start durably before the container starts.
         self._wait.begin("waiting for the node's disk")
         await self._context.journal.synced()
         self._wait.begin(runtime_wait_reason(self._main, "start", fs_group=self.spec.fs_group))
@@ -368,9 +368,10 @@ class TaskController:
         )
 
     async def _stop_pending_start(self) -> None:
-        """Applying fs_group can outlast the start call and its agent, and the runtime then still starts the container.
+        """Stop any container that the runtime is still starting.
 
-        The runtime handles a stop after that start, and ignores it for a container that is not being started.
+        Applying fs_group can outlast the start call, or the agent that made it. The runtime handles a stop after that
+        start, and ignores it for a container that is not being started.
         """
         if self._record.state is not TaskState.STARTING or not self.spec.fs_group:
             return

@@ -79,7 +79,7 @@ class Images:
     async def _fetch_unless_stalled(self, reference: str) -> PulledImage:
         """Like `fetch`, but cancel a pull that makes no progress if the node has the image."""
 
-        async def outcome() -> PulledImage | SwarmError | OSError:
+        async def fetch_or_error() -> PulledImage | SwarmError | OSError:
             try:
                 return await self.fetch(reference)
             except (SwarmError, OSError) as error:
@@ -87,7 +87,7 @@ class Images:
 
         status = self.status(reference)
         async with asyncio.TaskGroup() as group:
-            pull = group.create_task(outcome(), name=f"pull-{reference}")
+            pull = group.create_task(fetch_or_error(), name=f"pull-{reference}")
             while not pull.done():
                 bytes_before, was_unpacking = status.current_bytes, status.is_unpacking
                 await asyncio.wait([pull], timeout=LOCAL_FALLBACK_SECONDS)

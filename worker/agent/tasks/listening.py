@@ -16,7 +16,7 @@ from pyswarm.worker.agent.tasks.record import TaskRecord
 from pyswarm.worker.network.port import NetworkPort
 
 WAIT_SECONDS_MAX = 3.0
-"""After this, connections are let in anyway, since the program may never listen. A slower one needs a health check."""
+"""After this, the task gets connections anyway, since it may never listen. Slower programs need a health check."""
 
 WATCH_SECONDS_MIN = 2.0
 WATCH_SECONDS_MAX = 30.0

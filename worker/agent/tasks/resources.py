@@ -282,7 +282,7 @@ def resource_kinds(context: TaskContext) -> tuple[TaskResource, ...]:
         NodePolicyCheck(context),
         LostVolumeCheck(context),
         ImageResource(context),
-        # Released after the network: erasing them can take minutes, and an ended task's addresses are assigned again.
+        # Volumes are released after the network: erasing them can take minutes, and the task's addresses are reused.
         TaskVolumesResource(context),
         NetworkResource(context),
         FilesResource(context),

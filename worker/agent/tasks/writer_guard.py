@@ -105,7 +105,7 @@ class WriterGuard:
 
 
 def _container_writer(container: pb.Container) -> Writer:
-    """The container of a task that the agent does not know is a leftover, and about to be removed."""
+    """Describe a container as a writer. If it belongs to a task that the agent does not know, it will be removed."""
     config = container.config
     claims = claims_of([from_message(mount, Mount) for mount in config.mounts], {})
     is_task = "pyswarm.task" in config.labels

@@ -31,7 +31,7 @@ RECONNECT_SECONDS = 0.5
 RESYNC_SECONDS = 15.0
 """How often a watch lists the containers: the Engine drops events for a slow reader, and sends none if it hangs."""
 INSPECT_SECONDS = 5.0
-"""A watch retries later if an inspection takes longer. Inspection waits for a start, which a volume can block."""
+"""The timeout of an inspection, after which a watch retries. A start that is stuck on a volume blocks inspection."""
 REPLAY_SECONDS: Final = 2
 """The Engine responds to an events request before it has subscribed, so recent events are replayed to cover the gap."""
 SIGNAL_SECONDS: Final = 5.0
@@ -203,8 +203,8 @@ class OwnContainers:
         if latest is not None and time.time() - latest.sent_at <= SIGNAL_SECONDS:
             for container in reported.values():
                 earlier = self._foreign_signals.get(container.id)
-                is_covered = earlier is not None and latest.sent_at - earlier.sent_at <= SIGNAL_SECONDS
-                if container.state != pb.STOPPED and not is_covered:
+                has_recent_signal = earlier is not None and latest.sent_at - earlier.sent_at <= SIGNAL_SECONDS
+                if container.state != pb.STOPPED and not has_recent_signal:
                     self._foreign_signals[container.id] = Signal(SIGTERM, latest.sent_at)
 
     def _record_event(self, event: JsonObject) -> str:

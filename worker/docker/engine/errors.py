@@ -26,7 +26,7 @@ class EngineFailure(FailedPrecondition):
 
 
 def error_of_response(status: int, body: bytes, action: str) -> SwarmError:
-    """`action` completes "Docker Engine failed to ..."."""
+    """Return the error for a failed request. `action` completes the sentence "Docker Engine failed to ..."."""
     message = f"Docker Engine failed to {action}: {_message_of(body) or f'HTTP status {status}'}"
     match status:
         case HTTPStatus.BAD_REQUEST:

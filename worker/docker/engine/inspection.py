@@ -56,7 +56,7 @@ def parse_container(inspection: JsonObject, foreign_signal: Signal | None = None
     labels = config.text_map("Labels")
     phase = _STATES.get(state.text("Status"), pb.STOPPED)
     if phase == pb.CREATED and state.text("Error"):
-        phase = pb.STOPPED  # its start failed, and a container gets one attempt
+        phase = pb.STOPPED  # it failed to start, and is never started again
     elif phase == pb.STOPPED and state.flag("Running"):
         phase = pb.CONTAINER_RUNNING  # a forced removal has not killed it yet
     has_stopped = phase == pb.STOPPED

@@ -44,21 +44,21 @@ async def read_logs(
         async for record in read(follow=False, tail=tail, since=since):
             yield record
         return
-    sent, began_at = LogDeduplicator(), time.time()
+    deduplicator, began_at = LogDeduplicator(), time.time()
     async for record in read(follow=True, tail=tail, since=since):
-        sent.filter_new(LogMessage(pieces=record.pieces))
+        deduplicator.filter_new(LogMessage(pieces=record.pieces))
         yield record
     if _has_passed(until) or (ended := await containers.find(container_id)) is None:
         return
     if ended.container.state != pb.STOPPED:
         raise _interrupted(container_id)  # an Engine that shuts down may leave the container running
     # Docker Engine 20.10 can end a followed log before the lines that the container wrote as it exited.
-    if sent.latest or tail == 0:
-        tail, since = -1, sent.since("") or max(since, began_at)
-    sent.restart()
+    if deduplicator.latest or tail == 0:
+        tail, since = -1, deduplicator.since("") or max(since, began_at)
+    deduplicator.restart()
     with suppress(NotFound, EngineConflict):  # it is being removed
         async for record in read(follow=False, tail=tail, since=since):
-            if (missed := sent.filter_new(LogMessage(pieces=record.pieces))) is not None:
+            if (missed := deduplicator.filter_new(LogMessage(pieces=record.pieces))) is not None:
                 yield pb.LogRecord(pieces=missed.pieces, details=record.details)
 
 

@@ -10,7 +10,7 @@ import sys
 from contextlib import suppress
 
 LAST_RESPONSE_SECONDS = 1.0
-"""A task may answer and close without reading the whole request. Its answer gets this long to reach the client."""
+"""How long a task's response may take to reach the client if the task closed without reading the whole request."""
 
 _BUFFER_BYTES = 64 * 1024
 _NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)

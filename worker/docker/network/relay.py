@@ -226,9 +226,9 @@ class IngressRelay:
     async def _connect(self, port: _Port) -> tuple[str, socket.socket]:
         """Connect to the task whose turn it is, or else to another one. Raises OSError if none accepts."""
         tried: set[str] = set()
-        turn = port.turn = port.turn + 1
+        round_robin_index = port.turn = port.turn + 1
         while len(tried) < TASKS_TRIED_MAX and (untried := [id for id in port.targets if id not in tried]):
-            task_id = untried[turn % len(untried)]
+            task_id = untried[round_robin_index % len(untried)]
             tried.add(task_id)
             try:
                 return task_id, await self._connect_to(task_id, port.targets[task_id])

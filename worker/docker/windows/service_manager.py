@@ -26,7 +26,7 @@ STOP_SECONDS: Final = 120
 
 _DESCRIPTION: Final = "Runs the tasks of a pyswarm cluster on this machine's Docker Engine."
 _RESTART_DELAYS_SECONDS: Final = (0, 5, 30)
-"""After the first, second and later failures. The managers replace a silent node's tasks within seconds."""
+"""The delays after the first, second and later failures. The first is 0: a silent node loses its tasks in seconds."""
 _FAILURE_COUNT_RESET_SECONDS: Final = 600
 _POLL_SECONDS: Final = 0.1
 _STATE_NAMES: Final = {

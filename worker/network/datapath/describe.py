@@ -98,7 +98,7 @@ def _source_address(address: str) -> str:
 
 
 def _mtu_at(address: str) -> int:
-    """Routed networks put the address on the loopback interface, which does not reveal the outgoing links' MTU."""
+    """Return the MTU of the link with this address. Loopback is ignored: its MTU says nothing about the uplinks."""
     with RtnetlinkSocket() as rtnl:
         indexes = {entry.link for entry in rtnl.addresses() if entry.address == address} - {LOOPBACK_INDEX}
         return min((link.mtu for link in rtnl.links() if link.ifindex in indexes), default=_DEFAULT_MTU)

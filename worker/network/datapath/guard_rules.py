@@ -33,7 +33,7 @@ assert (OVERLAY_VNI + 1, OVERLAY_VNI + 2) == (MESH_VNI, ENCRYPTED_VNI), "the VNI
 _LOCAL_LINKS = ("lo", BRIDGE, "docker0", "docker_gwbridge", "podman0")
 _FAMILIES = (("ip", "peers4"), ("ip6", "peers6"))
 _BATCH_SIZE = 500
-"""libnftables takes 16 MiB to read 10,000 elements in one script."""
+"""The number of elements per script, limited because libnftables needs 16 MiB to parse 10,000 at once."""
 
 
 class Ports(Struct, frozen=True):

@@ -76,7 +76,7 @@ class DataPathProber:
         self._tunnels: frozenset[Tunnel] = frozenset()
         self._taps: dict[Tunnel, Tap] = {}
         self._taps_lock = asyncio.Lock()
-        self._tapped_namespace = 0
+        self._namespace_inode = 0
         self._rounds = Rounds()
         self._offload_trials: dict[Tunnel, PeerPath] = {}
         """The path whose next verdict shows whether turning off a tunnel's offload has helped."""
@@ -151,11 +151,11 @@ class DataPathProber:
 
     async def _open_taps(self) -> None:
         namespace = self._paths.overlay_namespace
-        old_inode, self._tapped_namespace = self._tapped_namespace, 0
+        old_inode, self._namespace_inode = self._namespace_inode, 0
         with suppress(FileNotFoundError):
-            self._tapped_namespace = namespace.stat().st_ino
+            self._namespace_inode = namespace.stat().st_ino
         for tunnel in list(self._taps):
-            if tunnel not in self._tunnels or (tunnel is not Tunnel.MESH and old_inode != self._tapped_namespace):
+            if tunnel not in self._tunnels or (tunnel is not Tunnel.MESH and old_inode != self._namespace_inode):
                 self._close_tap(tunnel)
         loop = asyncio.get_running_loop()
         for tunnel in sorted(self._tunnels - self._taps.keys()):

@@ -28,7 +28,7 @@ ATTEMPTS_PER_SECOND_MAX = 64
 """Half are reserved for retries. If there are more paths than that allows, rounds are less frequent."""
 
 _PROPAGATION_SECONDS = 10.0
-_ANSWERS_FOR_A_VERDICT = 8
+_SMALL_ANSWERS_MAX = 8
 """A probe kind counts as blocked once this many small probes were answered while it was not."""
 
 _DEFAULT_MTU = 1500
@@ -111,7 +111,7 @@ def tunnel_of(view: View) -> Tunnel:
 class _Round:
     target: Target
     ticket: int = 0
-    """Identifies its current entry in the schedule."""
+    """A sequence number that identifies this round's entry in the schedule; entries with older numbers are ignored."""
     verdict: Verdict | None = None
     attempts: int = 0
     small_answers: int = 0
@@ -187,7 +187,7 @@ class Rounds:
         if not state.missing:
             pause = max(ROUND_SECONDS, 2 * len(self._rounds) / ATTEMPTS_PER_SECOND_MAX)
             self._begin(path, state.target, Verdict.OPEN, at=now + pause)
-        elif state.small_answers > _ANSWERS_FOR_A_VERDICT:
+        elif state.small_answers > _SMALL_ANSWERS_MAX:
             verdict = Verdict.CHECKSUMS if Kind.OFFLOADED in state.missing else Verdict.ONLY_SMALL
             self._begin(path, state.target, verdict, at=now + ATTEMPT_SECONDS)
 

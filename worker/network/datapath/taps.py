@@ -18,8 +18,7 @@ from pyswarm.worker.network.rtnetlink import Link, RtnetlinkSocket
 _PACKET_LEVEL, _WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING = 263, 15, 23
 _ATTACH_FILTER, _FORCE_SEND_BUFFER, _FORCE_RECEIVE_BUFFER = 26, 32, 33
 _ALL_PROTOCOLS = 3
-"""With an IPv4-only socket, the IP stack would run first and would have to copy the headers of each forwarded packet.
-"""
+"""ETH_P_ALL. With ETH_P_IP, the IP stack would run first and would copy the headers of each forwarded packet."""
 
 _BUFFER_BYTES = 2 << 20
 """Probes to dead machines count against the buffer while the kernel tries to resolve their addresses."""

@@ -144,12 +144,12 @@ def interface_bound(
     That excludes addresses on loopback and dummy interfaces, which exist to be routed to, and subnets that are on two
     interfaces, where either one may answer ARP.
     """
-    routed_to = {link.ifindex for link in links if link.name == "lo" or link.kind == "dummy"}
+    virtual_links = {link.ifindex for link in links if link.name == "lo" or link.kind == "dummy"}
     interfaces = [(addr.link, ip_interface((addr.address, addr.prefix_length))) for addr in addresses]
 
     def is_on_one_interface(address: str) -> bool:
         matches = [interface.ip for _, interface in interfaces if str(interface.ip) == address]
         on_link = {index for index, interface in interfaces if matches and matches[0] in interface.network}
-        return len(on_link) == 1 and not on_link & routed_to
+        return len(on_link) == 1 and not on_link & virtual_links
 
     return frozenset(port for port in ports if is_on_one_interface(port.address))

@@ -34,7 +34,7 @@ class Bridge:
         self.subnets = frozenset(route.network for route in routes() if route.link == BRIDGE) | {self.subnet}
         """The current subnet, and those of earlier settings for as long as tasks have addresses in them."""
         self._index = 0
-        """The index of the bridge known to have all veth pairs. A bridge may be recreated while no worker runs."""
+        """The bridge's ifindex when all veth pairs were last added to it. It may be recreated while no worker runs."""
         self._hardware_address = self._links.rtnl.existing_link(BRIDGE).hardware_address
         """Must stay the same, because containers have it in their ARP caches."""
 

@@ -70,8 +70,8 @@ class OtherFirewalls:
             _add_missing(family, _RULES.get((self._link, family), ()))
         rules = self._firewalld_rules()
         if rules and not self._is_named_in(rules) and rules != self._refused_rules:
-            is_done = _run("firewall-cmd", _ZONE, f"--add-interface={self._link}")
-            self._refused_rules = "" if is_done else rules
+            succeeded = _run("firewall-cmd", _ZONE, f"--add-interface={self._link}")
+            self._refused_rules = "" if succeeded else rules
 
     def remove_rules(self) -> None:
         for family in FAMILIES:

@@ -150,7 +150,7 @@ class HostSide:
         self.host_access.start({sandbox.id: access_of(sandbox) for sandbox in sandboxes})
 
     def attach(self, task_id: str, member: AttachedTask, *, is_changed: bool) -> None:
-        """Attach a task, isolated from the first packet on. `is_changed`: it may currently be attached differently."""
+        """Attach a task, installing its isolation rules first. With `is_changed`, its old veth pair is replaced."""
         if is_changed:
             self.bridge.delete_veth(task_id)
         if member.address and member.joining.has_ipv6:

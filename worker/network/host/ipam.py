@@ -17,7 +17,7 @@ SUBNET6 = ipaddress.IPv6Network("fd70:7377:6e6f:6465::/64")
 GATEWAY6 = "fe80::1"
 
 _ADDRESS_CACHE_SIZE = 1_024
-"""The maximum number of bridge ports. Each claim checks all taken addresses, and parsing one takes 2 µs."""
+"""Matches the kernel's limit of bridge ports. Each allocation parses all used addresses, at 2 µs each."""
 
 
 def address6_of(address: str) -> str:

@@ -1,6 +1,6 @@
 """How a container is attached to the host's bridge (pure). Its links to networks belong to the overlay."""
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 
 class AttachOptions(Struct, frozen=True, omit_defaults=True):
@@ -11,9 +11,9 @@ class AttachOptions(Struct, frozen=True, omit_defaults=True):
     """
 
     link: str = "eth0"
-    is_apart: bool = False
+    is_apart: bool = field(default=False, name="is_apart")
     has_ipv6: bool = False
-    may_call_out: bool = True
+    may_call_out: bool = field(default=True, name="may_call_out")
     hardware_address: str = ""
 
     @property

@@ -247,7 +247,7 @@ def _port_requests(name: str, bridge: int) -> list[Request]:
 
 
 def await_carrier(*links: tuple[RtnetlinkSocket, str]) -> None:
-    """Wait until all these links pass packets. A timeout is not the task's fault."""
+    """Wait until all these links pass packets. A timeout is only logged, so that it does not fail the task."""
     deadline = time.monotonic() + _CARRIER_SECONDS
     for rtnl, name in links:
         if not rtnl.await_carrier(name, deadline=deadline):

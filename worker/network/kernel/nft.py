@@ -32,11 +32,11 @@ class PacketFilter:
         self._lib.nft_run_cmd_from_buffer.argtypes = [ctypes.c_void_p, ctypes.c_char_p]
         self._context = self._new_context()
         self._socket = netfilter.new_socket()
-        self._checks_since_use: int | None = None
+        self._idle_checks: int | None = None
 
     def run(self, script: str) -> str:
         """Run an nft script atomically and return its output. Raises Internal with nft's message."""
-        self._checks_since_use = 0
+        self._idle_checks = 0
         status = self._lib.nft_run_cmd_from_buffer(self._context, script.encode())
         output: bytes = self._lib.nft_ctx_get_output_buffer(self._context) or b""
         error: bytes = self._lib.nft_ctx_get_error_buffer(self._context) or b""
@@ -73,18 +73,18 @@ class PacketFilter:
 
         It caches half a MiB for each table in the namespace, including foreign ones, until its context is freed.
         """
-        if self._checks_since_use == 0:
-            self._checks_since_use = 1
-        elif self._checks_since_use is not None:
+        if self._idle_checks == 0:
+            self._idle_checks = 1
+        elif self._idle_checks is not None:
             self._lib.nft_ctx_free(self._context)
-            self._context, self._checks_since_use = self._new_context(), None
+            self._context, self._idle_checks = self._new_context(), None
             trim_heap()
 
     def close(self) -> None:
         self._socket.close()
         if self._context:
             self._lib.nft_ctx_free(self._context)
-            self._context, self._checks_since_use = None, None
+            self._context, self._idle_checks = None, None
 
     def _new_context(self) -> int | None:
         context: int | None = self._lib.nft_ctx_new(0)

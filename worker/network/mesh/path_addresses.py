@@ -25,7 +25,7 @@ _CACHE_SIZE = 1 << 15
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def path_address(family: Family, *, entry: int, node: int) -> str:
-    """Return the address to which `entry` sends what it forwards to `node`. No node has the number 0."""
+    """Return the address that the node `entry` uses to forward connections to `node`. No node has the number 0."""
     offset = entry << _NUMBER_BITS | node
     return str(IPv4Address(_BASE + offset) if family == IPV4 else IPv6Address(_BASE6 + offset))
 

@@ -29,7 +29,7 @@ class Slots:
         self._slots_by_node: dict[tuple[Port, int], set[int]] = {}
         self._excluded: set[Port] = set()
         self._sizes: dict[Port, int] = {}
-        """The content of `ports`."""
+        """The number of slots of each port, as stored in the nftables map `ports`."""
         self._chain_refs: Counter[tuple[Family, int]] = Counter()
         """How many ports jump to each chain."""
         self._dirty_ports: set[Port] = set()
@@ -141,5 +141,5 @@ table {table} {{
 
 
 def _chain(table: Table, size: int) -> str:
-    draw = f"meta l4proto . th dport . numgen random mod {size}"
-    return f"add chain {table} of_{size}\nadd rule {table} of_{size} dnat {table.family} to {draw} map @holders\n"
+    random_key = f"meta l4proto . th dport . numgen random mod {size}"
+    return f"add chain {table} of_{size}\nadd rule {table} of_{size} dnat {table.family} to {random_key} map @holders\n"

@@ -36,9 +36,9 @@ class EnginePort(NamedTuple):
 
 
 def engine_port_of(share: Share | None, own_address: str) -> EnginePort | None:
-    """Return where connections for a share go, if that is a node that uses Docker Engine.
+    """Return the address and port to forward to if the share's node uses Docker Engine, otherwise None.
 
-    Such a node has this node's address if it is behind this node's NAT, and cannot be reached then.
+    A node behind this node's NAT has the same address as this node and is unreachable, so it also gives None.
     """
     if share is None or share.engine_address in ("", own_address) or share.protocol != "tcp":
         return None
