@@ -85,10 +85,8 @@ class Dismissed(NamedTuple):
 
 Record = Header | Network | Service | Endpoint | Admitted | Gone | Dismissed
 
-_KINDS: Final[dict[str, Any]] = {
-    **{kind.__name__.lower(): kind for kind in (Header, Network, Service, Endpoint)},
-    **{"admitted": Admitted, "gone": Gone, "dismissed": Dismissed},
-}
+_KINDS: Final[dict[str, Any]] = {"header": Header, "network": Network, "service": Service, "endpoint": Endpoint}
+_KINDS.update({"admitted": Admitted, "gone": Gone, "dismissed": Dismissed})  # the names that existing files use
 _KIND_NAMES: Final = {kind: name for name, kind in _KINDS.items()}
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 

@@ -112,7 +112,7 @@ class NodeNetwork:
         The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
         """
         for sandbox in sandboxes:
-            self._addresses.assign(sandbox.id, sandbox.address, sandbox.joining)
+            self._addresses.assign(sandbox.id, sandbox.address, sandbox.attach_options)
         members = {task_id: self._member(task_id) for task_id in self._addresses.held}
         self._published = {task_id: ports for task_id, ports in expected.items() if ports and task_id in members}
         # Do this first, so that the new firewall protects the same addresses as the previous worker's.
@@ -139,18 +139,18 @@ class NodeNetwork:
         if self._is_started:
             await self._run(self._side.resync)
 
-    async def attach(self, task_id: str, joining: AttachOptions = DEFAULT_OPTIONS) -> Attachment:
-        """Give a task its namespace and address; a repeated call returns the same ones, even with another `joining`."""
+    async def attach(self, task_id: str, options: AttachOptions = DEFAULT_OPTIONS) -> Attachment:
+        """Give a task its namespace and address; a repeated call returns the same ones, even with other `options`."""
         bridge = self._side.bridge
         previous = self._member(task_id) if task_id in self._addresses.held else None
-        address = previous.address if previous is not None and joining.link else ""
+        address = previous.address if previous is not None and options.link else ""
         # The subnet may have changed since the machine rebooted.
-        if joining.link and (not address or bridge.subnet_of(address) is None):
+        if options.link and (not address or bridge.subnet_of(address) is None):
             address = claim(bridge.subnet, self._addresses.held)
-        member = AttachedTask(address, joining)
+        member = AttachedTask(address, options)
         member.isolation(task_id)  # validate before storing anything that a later start would reject
         if member != previous:
-            self._addresses.assign(task_id, address, joining)
+            self._addresses.assign(task_id, address, options)
         is_changed = previous is not None and _veth_identity(previous) != _veth_identity(member)
         try:
             await self._run(lambda: self._side.attach(task_id, member, is_changed=is_changed))
@@ -330,7 +330,7 @@ class NodeNetwork:
 
 
 def _veth_identity(member: AttachedTask) -> tuple[str, str, bool]:
-    return member.address, member.joining.link, member.joining.has_ipv6
+    return member.address, member.options.link, member.options.has_ipv6
 
 
 def _parse_subnet(subnet: str) -> ipaddress.IPv4Network:

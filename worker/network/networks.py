@@ -195,13 +195,13 @@ class Networks:
 
     async def _join_own_networks(self, request: NetworkRequest) -> JoinedNetwork:
         networks = [self._settings_of(endpoint) for endpoint in request.addresses]
-        joining = AttachOptions(
+        options = AttachOptions(
             link=gateway_link(request, networks),
             is_apart=bool(networks) or request.is_proxy,
             has_ipv6=any(network.subnet6 for network in networks),
             may_call_out=not is_internal_only(networks),
         )
-        attached = await self._host.attach(request.id, joining)
+        attached = await self._host.attach(request.id, options)
         if not request.addresses:
             return JoinedNetwork(str(attached.namespace), attached.address, attached.gateway)
         for number, endpoint in enumerate(request.addresses):
@@ -227,7 +227,7 @@ class Networks:
                 redirect_ports_to,
                 first_address,
                 namespace=attached.namespace,
-                link=joining.link,
+                link=options.link,
                 link_address=attached.address,
             )
         await self._dns.admit(

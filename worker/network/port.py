@@ -18,10 +18,7 @@ LOOPBACK = "127.0.0.1"
 
 
 class JoinedNetwork(Struct, frozen=True):
-    """The result of joining: the container's namespace, its own address, and the node's address as seen from there.
-
-    `has_names` is true if the container uses the node's embedded DNS server.
-    """
+    """The result of `join`: the container's namespace, its own address, and the node's address as seen from there."""
 
     namespace: str
     address: str = ""
@@ -58,9 +55,7 @@ class NetworkPort(Protocol):
         """Release what `join` prepared, if anything."""
 
     def default_address(self, task_id: str, /) -> str:
-        """Return the `JoinedNetwork.address` of a task that is on no cluster network, also after a restart of the
-        agent.
-        """
+        """Return the address of a task that is on no cluster network. This also works after an agent restart."""
 
     def mesh_ports(self) -> Collection[tuple[str, int]]:
         """Return the protocol and number of each port that this node forwards to other nodes."""

@@ -91,8 +91,8 @@ class ViewSync:
         if not update:
             return
         async with self._lock:
-            freed = self._overlaps.admit(update, self._latest)
-            await self._follow([update, freed], to_store=[freed] if freed else [])
+            released = self._overlaps.admit(update, self._latest)
+            await self._follow([update, released], to_store=[released] if released else [])
 
     async def forget_cluster(self) -> None:
         """Keep only the node's local networks. `run` must not be running."""

@@ -180,7 +180,7 @@ class Containers:
     async def remove(self, entry: Entry, *, force: bool, with_volumes: bool) -> None:
         async with entry.lock:
             if entry.is_gone:
-                return  # it existed when the caller asked
+                return  # it was removed while this request waited, which counts as success
             await self._reconcile_before_request(entry)
             if entry.observed.is_running and not force:
                 await self._reconcile_with_runtime(entry)

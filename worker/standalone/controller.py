@@ -113,11 +113,11 @@ class Controller:
             self._table.set_state(entry, lifecycle.started_by_policy(entry.state))
         else:
             await self._table.set_state_durably(entry, lifecycle.started_by_user(entry.state))
-        is_requested = False
+        was_request_sent = False
         try:
             request = await self._join(entry)
             await self.name_resolution.update_linking_containers()
-            is_requested = True
+            was_request_sent = True
             stub = self._runtime.stub
             entry.observed = observed_state_of(
                 await stub.StartContainerIn(request, timeout=CREATE_SECONDS, wait_for_ready=True)
@@ -125,10 +125,10 @@ class Controller:
         except Exception as error:
             entry.is_stale = True
             # If the runtime did not respond, the container may be running. The next reconciliation will find out.
-            entry.may_be_starting = is_requested and isinstance(error, Unavailable)
+            entry.may_be_starting = was_request_sent and isinstance(error, Unavailable)
             if not entry.may_be_starting:
                 await self._leave_networks(entry)
-                if not is_requested:
+                if not was_request_sent:
                     await self._record_failure(entry, error.message if isinstance(error, SwarmError) else str(error))
                 now = self._clock.now()
                 self._table.set_state(

@@ -35,9 +35,7 @@ class NameResolution:
         self._sending = asyncio.Lock()
         self._sent: dict[str, pb.UpdateContainerNetworkRequest] = {}
         self._sources: dict[str, tuple[Sandbox | None, StandaloneSpec]] = {}
-        """The inputs from which `at_start` computed a container's names. Unless it has links, nothing else affects
-        them.
-        """
+        """The sandbox and spec that `at_start` used. Unless a container has links, its names depend only on these."""
         self._link_targets: dict[str, dict[str, str]] = {}
         """For each container with links, the id that each name resolved to, since a target may be renamed."""
 

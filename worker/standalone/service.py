@@ -46,8 +46,8 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
 
     async def StopOwnContainer(self, request: pb.StopOwnContainerRequest, context: Any) -> pb.ChangeResult:
         entry = await self._table.find_settled(request.container)
-        is_done = await self._run_to_completion(self._containers.stop(entry, _grace_of(request), request.signal))
-        return pb.ChangeResult(id=entry.id, nothing_to_do=not is_done)
+        was_running = await self._run_to_completion(self._containers.stop(entry, _grace_of(request), request.signal))
+        return pb.ChangeResult(id=entry.id, nothing_to_do=not was_running)
 
     async def RestartOwnContainer(self, request: pb.StopOwnContainerRequest, context: Any) -> pb.ChangeResult:
         entry = await self._table.find_settled(request.container)

@@ -50,7 +50,7 @@ class Entry:
     timer: asyncio.TimerHandle | None = None
     exits: set[asyncio.Future[int]] = field(default_factory=set)
     removals: set[asyncio.Future[int]] = field(default_factory=set)
-    """Futures of the callers that wait for its removal (`exits`: for its next exit). They resolve to the exit code."""
+    """Futures that get the exit code: `exits` at the container's next exit, `removals` at its removal."""
 
     @property
     def id(self) -> str:
@@ -66,7 +66,7 @@ class Entry:
 
     @property
     def is_restarting(self) -> bool:
-        """True until it runs again: a client that saw `exited` in between would not expect a restart."""
+        """Whether a restart is pending or under way, so that clients see `restarting` and never `exited` in between."""
         return self.state.phase is Phase.WAITING or self.is_started_by_policy
 
     @asynccontextmanager

@@ -124,23 +124,23 @@ class Daemon:
             self.crash_looping.clear()
             self._supervisor_task = asyncio.create_task(self._supervise(), name=f"supervise-{self.name}")
 
-    async def stop(self, number: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS) -> None:
-        """Stop supervising and end the process: `number` first, then SIGKILL after `seconds`."""
+    async def stop(self, signum: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS) -> None:
+        """Stop supervising and end the process: `signum` first, then SIGKILL after `seconds`."""
         await self.stop_supervising()
         self.locked.clear()
         process = self.process or self._find_process()
         if process is None:
             return
-        await self.terminate(process, number, seconds=seconds)
+        await self.terminate(process, signum, seconds=seconds)
         process.reap()
         self.process = None
         self.pid_file.unlink(missing_ok=True)
 
     async def terminate(
-        self, process: Process, number: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS
+        self, process: Process, signum: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS
     ) -> None:
-        """End one of its processes: `number` first, then SIGKILL after `seconds`. A supervised daemon is restarted."""
-        process.signal(number)
+        """End one of its processes: `signum` first, then SIGKILL after `seconds`. A supervised daemon is restarted."""
+        process.signal(signum)
         process.signal(signal.SIGCONT)  # a stopped process handles no signal
         if not await process.exits_within(seconds):
             log.warning("daemon did not stop in time", daemon=self.name, pid=process.pid)
@@ -162,10 +162,10 @@ class Daemon:
             if self._exit_wait is not None and self.process == process:
                 self._exit_wait.reschedule(0)
 
-    def send_signal(self, number: signal.Signals) -> None:
+    def send_signal(self, signum: signal.Signals) -> None:
         """Send its process a signal, even if that process has not been adopted yet."""
         if (process := self.process or Process.read(self.pid_file)) is not None:
-            process.signal(number)
+            process.signal(signum)
 
     async def stop_supervising(self) -> None:
         """Stop supervising, but leave the process running."""

@@ -17,7 +17,7 @@ UNRESPONSIVE_SECONDS: Final = 4.0
 """A daemon that has been silent for this long is reported as not responding, whatever the cause."""
 
 STARTUP_SECONDS: Final = 15.0
-"""The corresponding limit for a daemon that is still starting."""
+"""Like `UNRESPONSIVE_SECONDS`, for a daemon that is still starting."""
 
 BLOCKED_SECONDS: Final = 10.0
 """How long a silent daemon may be stopped, frozen or asleep."""
@@ -30,7 +30,7 @@ STARTUP_IDLE_SECONDS: Final = 20.0
 """How long a daemon with a running event loop may be idle without having opened its socket."""
 
 SOCKET_LOST_SECONDS: Final = 4.0
-"""A daemon that shuts down removes its socket shortly before it exits."""
+"""How long its socket may be missing. A daemon that shuts down removes the socket shortly before it exits."""
 
 SILENT_SECONDS_MAX: Final = 600.0
 """After this long, evidence of progress is ignored: an endless loop can also read files or allocate memory."""
@@ -89,7 +89,7 @@ class Sample:
     socket: SocketState = SocketState.READY
     cpu_seconds: float = 0.0
     run_queue_seconds: float = 0.0
-    """Time that its threads waited for a CPU. The kernel adds a wait only once it is over, hence the next field."""
+    """Time that its threads waited for a CPU. It excludes a wait in progress, which `has_runnable_thread` shows."""
     has_runnable_thread: bool = False
     voluntary_switches: int = 0
     disk_bytes: int = 0

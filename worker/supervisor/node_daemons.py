@@ -84,7 +84,8 @@ class NodeDaemons:
         self.runtime.start()
         self.worker.start()
         if record is not None:
-            # A running worker reads the record now. One that is not listening yet ignores this, and reads it later.
+            # SIGWINCH makes a running worker read the record. One that is still starting ignores it, and reads it
+            # later.
             self.worker.send_signal(signal.SIGWINCH)
             if record.is_manager:
                 self.manager.start()

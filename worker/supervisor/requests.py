@@ -15,7 +15,7 @@ from pyswarm.proto.paths import API_PORT, RAFT_PORT
 RawRequest = Mapping[str, Any]
 
 LABEL_BYTES_MAX = 8 * 1024
-"""Well within the managers' limit for a node; otherwise the node would be admitted and then refused sessions."""
+"""Kept well below the managers' limit for a node, so that a node cannot join and then be refused a session."""
 
 
 @dataclass(frozen=True)

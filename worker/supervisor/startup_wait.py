@@ -12,7 +12,7 @@ from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS, STARTUP_SECON
 POLL_SECONDS = 0.25
 
 REMINDER_SECONDS = 15.0
-"""Well below the time after which CLI commands give up on a silent pyswarmd."""
+"""How often progress is repeated: well below the time after which the CLI gives up on a silent pyswarmd."""
 
 
 async def until_idle_timeout(is_busy: Callable[[], bool]) -> float:

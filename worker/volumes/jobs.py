@@ -17,7 +17,7 @@ log = get_logger(__name__)
 
 REPORT_RETRY_SECONDS: Final = 1.0
 REPORT_REPEAT_SECONDS: Final = 10.0
-"""An accepted result is resent while its job stays assigned, which happens after the managers are restored."""
+"""How often a result is resent if its job stays assigned, as it does after the managers restore a backup."""
 
 Perform = Callable[[LatestJob], Awaitable[pb.VolumeJobResult]]
 Report = Callable[[pb.VolumeJobResult], Awaitable[object]]

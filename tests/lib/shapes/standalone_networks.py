@@ -25,7 +25,7 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     network, first = NetworkSettings("own", "172.18.0.0/16", "172.18.0.1", is_local=True), IPv4Address("172.18.0.2")
     present = [
-        Sandbox(f"{n:064x}", f"c{n}", seats=(SandboxAttachment("a" * 64, network, str(first + n), "eth0"),))
+        Sandbox(f"{n:064x}", f"c{n}", attachments=(SandboxAttachment("a" * 64, network, str(first + n), "eth0"),))
         for n in range(size)
     ]
     return lambda: apply_updates(Views(), [join_update(present, Views())])

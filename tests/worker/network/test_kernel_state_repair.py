@@ -49,7 +49,9 @@ class Topology:
                 tasks.append(node.join(NetworkRequest(f"task{number}", (place,), publishes=True)))
                 node.call(node.networks.publish(f"task{number}", [("tcp", 8080 + number, 80)]))
             port = PortBinding(target_port=80, protocol="tcp", host_address="0.0.0.0", host_port=8083)
-            presence = Sandbox(OWN_ID, "own", joining=AttachOptions(""), seats=(OWN_ATTACHMENT,), ports=(port,))
+            presence = Sandbox(
+                OWN_ID, "own", attach_options=AttachOptions(""), attachments=(OWN_ATTACHMENT,), ports=(port,)
+            )
             self.node.call(self.node.networks.standalone.put(presence))
         standalone = Box(self.node.networks.host.namespace_of(OWN_ID), cluster.stack)
         cluster.stack.callback(lambda: self.node.call(self.node.networks.standalone.remove(OWN_ID)))

@@ -50,9 +50,9 @@ class Addresses:
         entry = self._entries.get(task_id, "")
         return DEFAULT_OPTIONS if isinstance(entry, str) else entry[1]
 
-    def assign(self, task_id: str, address: str, joining: AttachOptions = DEFAULT_OPTIONS) -> None:
+    def assign(self, task_id: str, address: str, options: AttachOptions = DEFAULT_OPTIONS) -> None:
         """Raises OSError if the write fails; the address is then not assigned."""
-        entry = address if joining == DEFAULT_OPTIONS else (address, joining)
+        entry = address if options == DEFAULT_OPTIONS else (address, options)
         self._append(task_id, entry)
         self.held[task_id], self._entries[task_id] = address, entry
 

@@ -69,23 +69,23 @@ class Bridge:
             self._links.ensure_ipv6()
             self._has_ipv6 = True
 
-    def attach(self, task_id: str, address: str, joining: AttachOptions) -> None:
+    def attach(self, task_id: str, address: str, options: AttachOptions) -> None:
         """Create a task's namespace and its veth pair to the bridge; idempotent."""
         namespace = self._directory / task_id
-        if not joining.link:
+        if not options.link:
             create_empty_namespace(namespace)
             return
         subnet = self.subnet_of(address)
         assert subnet is not None, "the address must be in one of the bridge's subnets"
-        self._links.create_veth(host_link(task_id), namespace, address, subnet.prefixlen, gateway_of(subnet), joining)
-        self.veths.adopt(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
+        self._links.create_veth(host_link(task_id), namespace, address, subnet.prefixlen, gateway_of(subnet), options)
+        self.veths.adopt(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), options))
 
-    def adopt(self, task_id: str, address: str, joining: AttachOptions) -> None:
+    def adopt(self, task_id: str, address: str, options: AttachOptions) -> None:
         """Maintain the veth pair that a previous worker created, unless the machine has been rebooted since."""
         namespace = self._directory / task_id
         subnet = self.subnet_of(address) if address else None
         if subnet is not None and namespaces.is_pinned(namespace):
-            self.veths.adopt(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
+            self.veths.adopt(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), options))
 
     def delete_veth(self, task_id: str) -> None:
         """Delete a task's veth pair; its namespace stays."""
@@ -136,7 +136,7 @@ class Veth(NamedTuple):
     address: str
     prefix_length: int
     gateway: str
-    joining: AttachOptions
+    options: AttachOptions
 
     @property
     def name(self) -> str:
@@ -157,8 +157,8 @@ class Veths(VethRepair[Veth]):
 
     def _recreate(self, pair: Veth) -> None:
         self._links.delete_inner_end(pair.namespace)
-        self._links.create_veth(pair.name, pair.namespace, pair.address, pair.prefix_length, pair.gateway, pair.joining)
+        self._links.create_veth(pair.name, pair.namespace, pair.address, pair.prefix_length, pair.gateway, pair.options)
 
     def _container_end(self, pair: Veth) -> ContainerEnd:
-        state = container_link_state(pair.address, pair.prefix_length, pair.gateway, pair.joining)
-        return ContainerEnd(pair.container_id, pair.namespace, pair.joining.link, state)
+        state = container_link_state(pair.address, pair.prefix_length, pair.gateway, pair.options)
+        return ContainerEnd(pair.container_id, pair.namespace, pair.options.link, state)

@@ -63,17 +63,17 @@ class AttachedTask(NamedTuple):
     """An attached task. `address` is "" if it has no link."""
 
     address: str
-    joining: AttachOptions
+    options: AttachOptions
 
     def port_targets(self, ports: Ports) -> PortTargets:
-        return opened(ports, self.address, has_ipv6=self.joining.has_ipv6) if self.address else _NO_PORTS
+        return opened(ports, self.address, has_ipv6=self.options.has_ipv6) if self.address else _NO_PORTS
 
     def isolation(self, task_id: str) -> IsolatedContainer | None:
-        if not self.joining.is_isolated:
+        if not self.options.is_isolated:
             return None
-        joining = self.joining
+        options = self.options
         return isolation.validate(
-            IsolatedContainer(host_link(task_id), self.address, joining.may_call_out, joining.hardware_address)
+            IsolatedContainer(host_link(task_id), self.address, options.may_call_out, options.hardware_address)
         )
 
 
@@ -125,8 +125,8 @@ class HostSide:
         """Take over the previous worker's tasks and their open ports."""
         self._firewall.converge(self.bridge.subnets)
         has_kernel_ipv6 = sysctls.has_ipv6()  # the machine may since have booted without IPv6
-        members = {id: member for id, member in members.items() if has_kernel_ipv6 or not member.joining.has_ipv6}
-        has_ipv6 = any(member.address and member.joining.has_ipv6 for member in members.values())
+        members = {id: member for id, member in members.items() if has_kernel_ipv6 or not member.options.has_ipv6}
+        has_ipv6 = any(member.address and member.options.has_ipv6 for member in members.values())
         if has_ipv6:
             self.bridge.ensure_ipv6()
         self._opened = {
@@ -137,7 +137,7 @@ class HostSide:
         self._rules.start(_NO_PORTS.union(*self._opened.values()), isolated, has_ipv6=has_ipv6)
         self.bridge.repair()
         for task_id, member in members.items():
-            self.bridge.adopt(task_id, member.address, member.joining)
+            self.bridge.adopt(task_id, member.address, member.options)
         self._flush_stale_flows(self._rules.open_ports.counts())
 
     def start_standalone(self, sandboxes: Collection[Sandbox]) -> None:
@@ -153,11 +153,11 @@ class HostSide:
         """Attach a task, installing its isolation rules first. With `is_changed`, its old veth pair is replaced."""
         if is_changed:
             self.bridge.delete_veth(task_id)
-        if member.address and member.joining.has_ipv6:
+        if member.address and member.options.has_ipv6:
             self.bridge.ensure_ipv6()
             self._rules.ensure_ipv6()
         self._rules.set_isolation(task_id, member.isolation(task_id))
-        self.bridge.attach(task_id, member.address, member.joining)
+        self.bridge.attach(task_id, member.address, member.options)
 
     def check(self, ports: Ports) -> None:
         """Raise AlreadyExists if a host process uses one of the ports that are not open yet."""

@@ -150,17 +150,17 @@ class Links:
         address: str,
         prefix_length: int,
         gateway: str,
-        joining: AttachOptions = DEFAULT_OPTIONS,
+        options: AttachOptions = DEFAULT_OPTIONS,
     ) -> None:
         """Create a namespace and connect it to the bridge with a veth pair, whose inner end gets `address`.
 
         Returns only once packets pass, because a lost one is only retransmitted after a second. Idempotent.
         """
         bridge = socket.if_nametoindex(BRIDGE)
-        state = container_link_state(address, prefix_length, gateway, joining)
+        state = container_link_state(address, prefix_length, gateway, options)
         requests = [
             rtnetlink.new_veth(
-                joining.link,
+                options.link,
                 state.hardware_address,
                 index=_INNER_INDEX,
                 peer=name,
@@ -175,8 +175,8 @@ class Links:
             # The address's previous owner may have had another hardware address.
             stale_neighbour = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
             self.rtnl.execute([rtnetlink.del_neighbour(stale_neighbour)], accept=NOT_FOUND)
-            await_carrier((rtnl, joining.link), (self.rtnl, name), (self.rtnl, BRIDGE))
-            if joining.has_ipv6:
+            await_carrier((rtnl, options.link), (self.rtnl, name), (self.rtnl, BRIDGE))
+            if options.has_ipv6:
                 await_ipv6_address(rtnl, address6_of(address))
                 for gateway6 in _IPV6_GATEWAYS:
                     await_ipv6_address(self.rtnl, gateway6)
@@ -186,18 +186,18 @@ class Links:
         self.rtnl.execute([rtnetlink.del_link(name)], accept=NOT_FOUND)
 
 
-def container_link_state(address: str, prefix_length: int, gateway: str, joining: AttachOptions) -> LinkState:
+def container_link_state(address: str, prefix_length: int, gateway: str, options: AttachOptions) -> LinkState:
     """Return the desired state of a container's link to the bridge."""
     addresses = [(address, prefix_length)]
     routes = [_subnet_route(address, prefix_length), Route("0.0.0.0", 0, gateway=gateway)]
-    if joining.has_ipv6:
+    if options.has_ipv6:
         address6 = address6_of(address)
         addresses.append((address6, SUBNET6.prefixlen))
         routes += [
             prefix_route(str(SUBNET6.network_address), SUBNET6.prefixlen, address6),
             Route("::", 0, gateway=GATEWAY6),
         ]
-    hardware_address = joining.hardware_address or hardware_address_of(address)
+    hardware_address = options.hardware_address or hardware_address_of(address)
     return LinkState(ETHERNET_MTU, hardware_address, tuple(addresses), routes=tuple(routes))
 
 

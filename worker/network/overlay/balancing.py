@@ -27,7 +27,8 @@ from pyswarm.worker.network.views import Delta, View, ViewChange, Views
 
 _SLOT_BITS = 16
 _DRAWS = 10
-"""Each draw finds a backend more than half the time. At most 1 in 1,024 connections falls back to the lower half."""
+"""How many random slots are tried. Each hits a backend with a chance above 50%, so all miss at most 1 in 1,024 times.
+"""
 
 
 def balancing_chains(family: str) -> dict[str, list[str]]:

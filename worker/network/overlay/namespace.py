@@ -92,9 +92,7 @@ class OverlayNamespace:
         """What the current comparison of links and routes has changed, for the log."""
 
     def converge(self, networks: Iterable[NetworkSettings]) -> list[Route]:
-        """Set up everything except routes, and return the routes to add. Call it after the rules have enabled
-        conntrack.
-        """
+        """Set up everything except routes, and return the routes to add. The rules must have enabled conntrack."""
         if not namespaces.is_pinned(self.path):
             self.namespace.pin(self.path)
             self.changes.append(f"bind mount {self.path}")

@@ -37,7 +37,7 @@ REPAIR_SECONDS = 2.0
 """How often to check whether other programs have changed the namespace."""
 
 DETAILS_SECONDS = 4.0
-"""How often to check the containers' ends of links and the settings of tunnels."""
+"""How often to check each container's end of its veth pair, and the tunnel settings."""
 
 FLUSH_INTERVAL_SECONDS = 0.2
 """Minimum interval between two scans of the conntrack table, however many endpoints are removed."""

@@ -33,7 +33,7 @@ COMPARE_SECONDS = 10.0
 The kernel does not report who changed a link, so such changes cannot be told apart from our own.
 """
 
-_COMPARE_SHARE = 0.01
+_COMPARE_TIME_FRACTION = 0.01
 """With very many routes the comparison runs less often, so that it takes at most this share of the time."""
 
 
@@ -105,7 +105,7 @@ class Router:
             with self._own_changes():
                 self._converge_links(views)
             self._compare_at = None
-            self._compare_after_seconds = max(COMPARE_SECONDS, (time.thread_time() - started) / _COMPARE_SHARE)
+            self._compare_after_seconds = max(COMPARE_SECONDS, (time.thread_time() - started) / _COMPARE_TIME_FRACTION)
         log_restored(self.netns.changes, namespace="overlay")
 
     def repair_details(self, views: Views) -> None:

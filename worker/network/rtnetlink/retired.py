@@ -1,8 +1,8 @@
 """Deferred deletion of links that are no longer used.
 
 Deleting a link takes the kernel about 30 ms, nearly all of it waiting, and deleting many at once takes no longer. So a
-container's link is only set down, which drops its routes and neighbours, and renamed. Most then disappear with their
-container's namespace, which no caller waits for; `sweep` deletes the rest.
+container's link is first "retired": renamed and set down, which drops its routes and neighbours. Most such links then
+disappear in the background with their container's namespace; `sweep` deletes the rest.
 """
 
 from collections.abc import Collection

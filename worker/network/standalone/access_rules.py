@@ -1,7 +1,7 @@
 """The DNAT rules for the published ports of standalone containers, and the ports that need a relay instead (pure).
 
-Both lead to the link that has the container's default route. Sources are translated by the table of that link's bridge
-(host/plan.py, local_bridges/rules.py).
+In both cases traffic goes to the link that has the container's default route. Source NAT is done by the table of that
+link's bridge (host/plan.py, local_bridges/rules.py).
 """
 
 from collections.abc import Iterable

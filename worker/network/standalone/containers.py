@@ -122,7 +122,7 @@ class StandaloneSandboxes:
         id, old_attachments = desired.id, previous.attachments if previous is not None else ()
         removed = [attachment for attachment in old_attachments if attachment not in desired.attachments]
         added = [attachment for attachment in desired.attachments if attachment not in old_attachments]
-        is_relinked = previous is not None and previous.joining.link != desired.joining.link
+        is_relinked = previous is not None and previous.attach_options.link != desired.attach_options.link
         if is_relinked or (previous is not None and _loses_port_target(previous, removed)):
             await self._close_ports(id)  # before its address is free for another container
         # Removals come first: a new link to the default bridge may need an interface name and the default route.
@@ -131,10 +131,12 @@ class StandaloneSandboxes:
         for attachment in removed:
             if not attachment.is_node_local:
                 await self._overlay.detach(id, network_id=attachment.network_id)
-        attached = await self._host.attach(id, desired.joining)
+        attached = await self._host.attach(id, desired.attach_options)
         applied = replace(desired, address=attached.address, gateway=attached.gateway)
         if applied.link_options != (previous.link_options if previous is not None else LinkOptions()):
-            await asyncio.to_thread(apply_link_options, attached.namespace, applied.joining.link, applied.link_options)
+            await asyncio.to_thread(
+                apply_link_options, attached.namespace, applied.attach_options.link, applied.link_options
+            )
         if old_attachments or applied.attachments:
             await self._view_sync.apply(leave_update(removed, self._view_sync.views))
             await self._view_sync.apply(join_update([applied], self._view_sync.views))
@@ -211,9 +213,9 @@ def _finish_links(sandbox: Sandbox, namespace: Path, *, is_relinked: bool) -> st
 
     Return the source address of its DNS queries, "" if it is on no network with DNS.
     """
-    if sandbox.has_names and sandbox.joining.link:
+    if sandbox.has_names and sandbox.attach_options.link:
         first = sandbox.attachments[0].address if sandbox.attachments else sandbox.address
-        redirect_ports_to(first, namespace=namespace, link=sandbox.joining.link, link_address=sandbox.address)
+        redirect_ports_to(first, namespace=namespace, link=sandbox.attach_options.link, link_address=sandbox.address)
     elif sandbox.has_names and is_relinked:
         stop_redirecting(namespace)
     return namespaces.visit(namespace, dns_source_address) if sandbox.attachments else ""

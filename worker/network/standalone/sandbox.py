@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from pyswarm.common.values.network_address import derive_ipv6
@@ -69,59 +69,55 @@ class SandboxAttachment(Struct, frozen=True, omit_defaults=True):
 
 
 class Sandbox(Struct, frozen=True, omit_defaults=True):
-    """The network state of a running standalone container. It is stored in a file, so the field names are fixed.
+    """The network state of a running standalone container. It is stored in a file, so the JSON keys are fixed.
 
-    `alone_on` is the network mode: "host" or "container:ID" if the container has no namespace of its own, "none" if it
-    has no links, and "" otherwise. A container that was disconnected from its last network has no links either, and its
-    `ports` stay reserved but closed. `joining`, `address`, `gateway` and `link_options` describe the link to the
-    default bridge, which a container on local networks does not need. `seats` holds the network attachments.
-    `has_names` is true if the container's resolv.conf points to the embedded DNS server.
+    `alone_on` is "host" or "container:ID" if the container has no namespace of its own, "none" if it has no links, and
+    "" otherwise. A container that was disconnected from its last network has no links either, and its `ports` stay
+    reserved but closed. `attach_options`, `address`, `gateway` and `link_options` describe the link to the default
+    bridge, which a container on local networks does not need.
     """
 
     id: str
     name: str
-    alone_on: str = ""
-    joining: AttachOptions = AttachOptions()
+    alone_on: str = field(default="", name="alone_on")
+    attach_options: AttachOptions = field(default=AttachOptions(), name="joining")
     is_on_bridge: bool = False
     address: str = ""
     gateway: str = ""
-    seats: tuple[SandboxAttachment, ...] = ()
+    attachments: tuple[SandboxAttachment, ...] = field(default=(), name="seats")
     ports: tuple[PortBinding, ...] = ()
     dns_servers: tuple[str, ...] = ()
     dns_search: tuple[str, ...] = ()
-    has_names: bool = False
+    has_names: bool = field(default=False, name="has_names")
     link_options: LinkOptions = LinkOptions()
     loopback6_ports: tuple[PortBinding, ...] = ()
     """The `ports` that were published without an address, and are served at ::1 too."""
 
     @property
-    def attachments(self) -> tuple[SandboxAttachment, ...]:
-        """Its network attachments, which are stored under the name `seats`."""
-        return self.seats
-
-    @property
     def open_ports(self) -> tuple[PortBinding, ...]:
-        return self.ports if self.joining.link or self.seats else ()
+        return self.ports if self.attach_options.link or self.attachments else ()
 
 
 def with_attachments(sandbox: Sandbox, attachments: tuple[SandboxAttachment, ...], *, is_on_bridge: bool) -> Sandbox:
     """Return the sandbox on these networks, with the matching link to the default bridge and isolation settings."""
-    joining = sandbox.joining
+    options = sandbox.attach_options
     if is_on_bridge or _needs_gateway_link(sandbox, attachments):
-        if not joining.link:
-            has_ipv6 = joining.has_ipv6 or any(link.network.subnet6 for link in attachments if not link.is_node_local)
-            joining = AttachOptions(link=free_link([attachment.link for attachment in attachments]), has_ipv6=has_ipv6)
+        if not options.link:
+            has_ipv6 = options.has_ipv6 or any(link.network.subnet6 for link in attachments if not link.is_node_local)
+            options = AttachOptions(link=free_link([attachment.link for attachment in attachments]), has_ipv6=has_ipv6)
         may_call_out = is_on_bridge or any(not attachment.network.is_internal for attachment in attachments)
-        joining = replace(joining, is_apart=not is_on_bridge, may_call_out=may_call_out)
+        options = replace(options, is_apart=not is_on_bridge, may_call_out=may_call_out)
     else:
-        joining = AttachOptions(link="")
+        options = AttachOptions(link="")
     link_options = sandbox.link_options if is_on_bridge else LinkOptions()
-    return replace(sandbox, seats=attachments, is_on_bridge=is_on_bridge, joining=joining, link_options=link_options)
+    return replace(
+        sandbox, attachments=attachments, is_on_bridge=is_on_bridge, attach_options=options, link_options=link_options
+    )
 
 
 def _needs_gateway_link(sandbox: Sandbox, attachments: Sequence[SandboxAttachment]) -> bool:
     """Whether a container that is not on `bridge` still uses the default bridge for outbound traffic."""
-    has_link = bool(sandbox.joining.link)
+    has_link = bool(sandbox.attach_options.link)
     if not all(link.is_node_local for link in attachments):
         return has_link or not any(link.is_node_local and not link.network.is_internal for link in attachments)
     # An earlier release gave every container this link, and its connections depend on it.
@@ -134,7 +130,7 @@ def default_route_of(sandbox: Sandbox, family: Family) -> SandboxAttachment | No
 
     None if the link to the default bridge has it, or no link does.
     """
-    if sandbox.joining.link and (family == IPV4 or sandbox.joining.has_ipv6):
+    if sandbox.attach_options.link and (family == IPV4 or sandbox.attach_options.has_ipv6):
         return None
     candidates = (
         link for link in sandbox.attachments if link.is_node_local and (family == IPV4 or link.network.subnet6)
@@ -148,7 +144,7 @@ def port_target_of(sandbox: Sandbox, family: Family) -> str:
         return attachment.address if family == IPV4 else attachment.ipv6_address
     if family == IPV4:
         return sandbox.address
-    return address6_of(sandbox.address) if sandbox.address and sandbox.joining.has_ipv6 else ""
+    return address6_of(sandbox.address) if sandbox.address and sandbox.attach_options.has_ipv6 else ""
 
 
 def _derived_ipv6(address: str, network: NetworkSettings) -> str:

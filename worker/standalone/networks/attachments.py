@@ -105,28 +105,28 @@ def at_start(id: str, spec: StandaloneSpec, requested: Sequence[RequestedEndpoin
         links[number] = link or free_link(links)
     with_links = list(zip(requested, links, strict=True))
     attachments = tuple(attachment_of(spec, request, link) for request, link in with_links if not request.is_bridge)
-    joining, link_options = AttachOptions(link=""), LinkOptions()
+    options, link_options = AttachOptions(link=""), LinkOptions()
     for request, link in with_links:
         if request.is_bridge:
             has_ipv6 = any(attachment.network.subnet6 for attachment in attachments if not attachment.is_node_local)
-            joining = AttachOptions(link=link, has_ipv6=has_ipv6, hardware_address=request.endpoint.hardware_address)
+            options = AttachOptions(link=link, has_ipv6=has_ipv6, hardware_address=request.endpoint.hardware_address)
             link_options = link_options_of(request.endpoint)
     container_spec = spec.container_spec
     sandbox = Sandbox(
         id,
         spec.name,
-        joining=joining,
+        attach_options=options,
         dns_servers=container_spec.dns_servers,
         dns_search=container_spec.dns_search,
         has_names=bool(attachments),
         link_options=link_options,
     )
-    return with_attachments(sandbox, attachments, is_on_bridge=bool(joining.link))
+    return with_attachments(sandbox, attachments, is_on_bridge=bool(options.link))
 
 
 def connected(sandbox: Sandbox, spec: StandaloneSpec, requested: RequestedEndpoint) -> Sandbox:
     """Return the sandbox with one more endpoint. Raises AlreadyExists if the requested interface name is taken."""
-    used = [sandbox.joining.link, *(attachment.link for attachment in sandbox.attachments)]
+    used = [sandbox.attach_options.link, *(attachment.link for attachment in sandbox.attachments)]
     if (link := interface_name_of(requested.endpoint) or free_link(used)) in used:
         raise AlreadyExists(f"container {spec.name} already has an interface {link}", remedy="Choose another name.")
     if requested.is_bridge:

@@ -34,8 +34,8 @@ def on_network(
 def on_bridge(id: str, network: "Networks") -> AttachedNetwork:
     if (endpoint := network.host.bridge_address_of(id)) is None:
         return AttachedNetwork(built_in_id(BRIDGE), BRIDGE)
-    address, length, joining = endpoint
-    hardware_address = joining.hardware_address or hardware_address_of(address)
+    address, length, options = endpoint
+    hardware_address = options.hardware_address or hardware_address_of(address)
     gateway = network.host.gateway
     return AttachedNetwork(
         built_in_id(BRIDGE), BRIDGE, f"{address}/{length}", gateway, hardware_address=hardware_address

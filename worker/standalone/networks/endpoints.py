@@ -181,15 +181,15 @@ class StandaloneNetworks:
             await self._connect(id, spec, requested)
         return replace(spec, endpoints=(*spec.endpoints, replace(requested.endpoint, network=name)))
 
-    async def disconnect(self, id: str, spec: StandaloneSpec, text: str) -> StandaloneSpec:
+    async def disconnect(self, id: str, spec: StandaloneSpec, network_ref: str) -> StandaloneSpec:
         """Return the spec without this network, which may no longer exist. A running container is disconnected now."""
         links = self.links_of(id, spec)
-        if (number := await self._index_of(text, links)) is None:
+        if (index := await self._index_of(network_ref, links)) is None:
             raise FailedPrecondition(
-                f"container {spec.name} is not connected to network {text}",
-                remedy=f"`pyswarm network inspect {text}` lists the connected containers.",
+                f"container {spec.name} is not connected to network {network_ref}",
+                remedy=f"`pyswarm network inspect {network_ref}` lists the connected containers.",
             )
-        link = links[number]
+        link = links[index]
         if (sandbox := self._sandbox(id)) is not None:
             if sandbox.alone_on not in ("", NONE):
                 raise FailedPrecondition(
@@ -203,7 +203,7 @@ class StandaloneNetworks:
                     with_attachments(replace(sandbox, alone_on=""), attachments, is_on_bridge=is_on_bridge)
                 )
             await self._after_disconnect(id, link.network_id, link.network_name)
-        return replace(spec, endpoints=spec.endpoints[:number] + spec.endpoints[number + 1 :])
+        return replace(spec, endpoints=spec.endpoints[:index] + spec.endpoints[index + 1 :])
 
     async def probe_socket(self, id: str) -> tuple[str, socket.socket]:
         """Return the address for a container's health probes, and a TCP socket that reaches it."""
@@ -298,7 +298,7 @@ class StandaloneNetworks:
                 await network.standalone.put(Sandbox(id, spec.name, alone_on=OF_CONTAINER + other.id))
                 return replace(join_result_of(other, network), shares_with=other.id)
             created = await network.standalone.put(
-                Sandbox(id, spec.name, alone_on=text, joining=AttachOptions(link=""))
+                Sandbox(id, spec.name, alone_on=text, attach_options=AttachOptions(link=""))
             )
         await self.emit_event("connect", (await self._resolve(spec.endpoints[0])).network, container=id)
         return join_result_of(created, network)

@@ -41,9 +41,9 @@ def endpoints_of(spec: StandaloneSpec) -> tuple[StandaloneEndpoint, ...]:
 
 def check_combination(names: Sequence[str]) -> None:
     """Raise InvalidArgument unless one container can be on all these networks."""
-    if len(names) > 1 and (alone := next(filter(is_exclusive_mode, names), "")):
+    if len(names) > 1 and (mode := next(filter(is_exclusive_mode, names), "")):
         raise InvalidArgument(
-            f"container cannot be connected to multiple networks with one of them being {alone}",
+            f"container cannot be connected to multiple networks with one of them being {mode}",
             remedy="Specify only that network.",
         )
     if duplicate := next((name for name in names if names.count(name) > 1), ""):

@@ -20,7 +20,7 @@ from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.volumes.replication.root_filter import RootFilter
 
 IDLE_SECONDS_MAX: Final = 600.0
-"""`btrfs send` is silent while it compares large trees. Keepalives detect a dead peer much sooner."""
+"""The idle timeout is long, as `btrfs send` is silent while it compares large trees. Keepalives detect a dead peer."""
 _PIPE_BYTES = 1 << 20
 _CHUNK_BYTES = 1 << 20
 _FILL_SECONDS = 0.001

@@ -28,7 +28,7 @@ T = TypeVar("T")
 RETRY_FIRST_SECONDS: Final = 0.05
 RETRY_SECONDS_MAX: Final = 2.0
 ATTEMPTS_MAX: Final = 60
-"""The limit for each step of an operation: about two minutes, for the source to restart or receive its job."""
+"""Attempts per step of an operation. They span about two minutes, enough for the source to restart or get its job."""
 STANDBY_RETRY_SECONDS_MAX: Final = 60.0
 SHORT_ROUND_SECONDS: Final = 2.0
 PRECOPY_ROUNDS_MAX: Final = 10

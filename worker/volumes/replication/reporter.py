@@ -14,10 +14,10 @@ log = get_logger(__name__)
 
 REPORT_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 0.5
-"""After a boot the runtime starts later than the agent. Until the first report, the managers use a stale one."""
+"""The retry delay if the runtime is not up yet, as after a boot. It is short: the managers have only stale data."""
 GAP_SECONDS_MIN: Final = 0.2
 SEND_SECONDS_MAX: Final = 5.0
-"""The leader measures a standby's age from the report's arrival, so a late report would understate it."""
+"""The timeout of a report. The leader adds a standby's age to the arrival time, so a late report understates it."""
 
 
 class PoolReporter:

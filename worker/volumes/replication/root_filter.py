@@ -21,7 +21,7 @@ class RootFilter:
 
     def __init__(self, root: pb.SnapshotRoot) -> None:
         self._root = root
-        self._is_removed = False
+        self._is_acl_removed = False
         self._partial_header = b""
         self._next_offset = _STREAM_HEADER_BYTES
 
@@ -38,14 +38,14 @@ class RootFilter:
 
     def _commands_before(self, kind: int) -> bytes:
         """The root has the lowest inode number, so its own attributes precede the first new file."""
-        if _C_MKFILE <= kind <= _C_SYMLINK and self._root.default_acl and not self._is_removed:
-            self._is_removed = True
+        if _C_MKFILE <= kind <= _C_SYMLINK and self._root.default_acl and not self._is_acl_removed:
+            self._is_acl_removed = True
             return _command(_C_REMOVE_XATTR, _ROOT_DEFAULT_ACL)
         if kind != _C_END:
             return b""
         mtime = struct.pack("<qI", self._root.mtime_seconds, self._root.mtime_nanoseconds)
         commands = _command(_C_UTIMES, {_A_PATH: b"", _A_ATIME: mtime, _A_MTIME: mtime, _A_CTIME: mtime})
-        if self._is_removed:
+        if self._is_acl_removed:
             commands += _command(_C_SET_XATTR, {**_ROOT_DEFAULT_ACL, _A_XATTR_DATA: self._root.default_acl})
         return commands
 

@@ -37,7 +37,7 @@ class PeerRounds:
         self._latest = latest
 
     async def pull(self, *, is_full: bool = False, is_last: bool = False) -> pb.VolumeJobResult:
-        """Pull one round. With `is_full`, transfer everything. `is_last` marks the round before the primary stops."""
+        """Replicate once. With `is_full`, transfer everything. `is_last` marks the round before the primary stops."""
         job = self._latest()
         is_final = job.action == pb.VolumeJob.RECEIVE
         start = await self._runtime.BeginRound(job, timeout=IDLE_SECONDS_MAX)

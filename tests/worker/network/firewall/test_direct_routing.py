@@ -76,7 +76,7 @@ def test_gateway_addresses_answer_containers_and_the_node_only(node: RoutedNode)
             web = await node.start("web", "user")
             (presence,) = node.networks.standalone.by_id.values()
             await node.networks.host.attach("task", AttachOptions(has_ipv6=True))
-            of_network = (presence.seats[0].network.gateway, presence.seats[0].gateway6)
+            of_network = (presence.attachments[0].network.gateway, presence.attachments[0].gateway6)
             for gateway in (node.networks.host.gateway, *of_network, str(SUBNET6.network_address + 1)):
                 assert is_open(web, gateway, 53, node.host)
                 assert is_open(node.host, gateway, 54, node.host)

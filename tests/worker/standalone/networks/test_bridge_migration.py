@@ -29,8 +29,8 @@ async def start_routed(node: RoutedNode, name: str, address: str, port: int) -> 
     sandbox = Sandbox(
         container_id(name),
         name,
-        joining=AttachOptions("eth1", is_apart=True),
-        seats=(attachment,),
+        attach_options=AttachOptions("eth1", is_apart=True),
+        attachments=(attachment,),
         ports=published(port, "0.0.0.0"),
         has_names=True,
     )
@@ -38,7 +38,7 @@ async def start_routed(node: RoutedNode, name: str, address: str, port: int) -> 
         networks.take(NetworkUpdate(networks=(NetworkViewUpdate("routed", attachment.network),)))
         await networks.wait_until_applied()
         sandbox = await networks.standalone.put(sandbox)
-    SandboxFiles(node.paths).write(replace(sandbox, seats=(replace(attachment, network_id=network.id),)))
+    SandboxFiles(node.paths).write(replace(sandbox, attachments=(replace(attachment, network_id=network.id),)))
     node.specs[name] = StandaloneSpec(name, endpoints=(StandaloneEndpoint("user"),), ports=published(port))
     inside = networks.host.namespace_of(sandbox.id)
     ip_batch(inside, f"route add 172.18.0.1 via {sandbox.gateway} proto static")
