@@ -19,7 +19,7 @@ POLL_SECONDS = 0.25
 CALL_TIMEOUT_SECONDS = 3.0
 
 NO_RESPONSE_TIMEOUT_SECONDS = 10.0
-"""How long to retry when no manager answers: enough for a few elections. Without managers, no task moves anyway."""
+"""How long to retry when no manager answers: enough for a few elections. Tasks cannot move without a manager."""
 
 VOLUME_MOVE_WAIT_SECONDS = 15.0
 """How long to wait for the next move of a cluster volume to begin: enough for two retries."""

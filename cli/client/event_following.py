@@ -26,7 +26,7 @@ def _always(_: object) -> bool:
 async def follow_events(
     ask: Callable[[float], AsyncIterator[E]], *, since: float, now: float, is_event: Callable[[E], bool] = _always
 ) -> AsyncIterator[E]:
-    """Yield events from `since` on (0: from now). `ask` opens the stream at a given time.
+    """Yield the events since the time `since` (0: only new events). `ask` opens the stream at a given time.
 
     Messages for which `is_event` is false are notices, and are not deduplicated. Raises Unavailable if reconnecting
     fails for too long.

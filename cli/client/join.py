@@ -13,7 +13,7 @@ from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavail
 from pyswarm.proto.legacy_imports import serve_old_names
 
 REPLY_TIMEOUT_SECONDS = 300.0
-"""Idle timeout for pyswarmd's reply. Release 7de8cba sends nothing while it waits, for up to three minutes."""
+"""Idle timeout for pyswarmd's reply. An older pyswarmd (release 7de8cba) can be silent for up to three minutes."""
 
 CONNECT_TIMEOUT_SECONDS = 3.0
 """Timeout for probing a manager's port. It allows for a retransmitted SYN, which TCP sends after one second."""
@@ -22,7 +22,7 @@ RETRY_BACKOFF = Backoff(first_seconds=0.5, cap_seconds=5.0)
 
 
 def is_node_already(error: FailedPrecondition) -> bool:
-    """Whether pyswarmd refused `init` or `join` because the node is in a cluster."""
+    """Whether pyswarmd refused `init` or `join` because this machine is already a node of a cluster."""
     return error.reason == Reason.ALREADY_IN_CLUSTER
 
 

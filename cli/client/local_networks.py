@@ -77,10 +77,10 @@ async def connect_local_networks(settings: Settings) -> AsyncIterator[LocalNetwo
 
 
 async def made_here(settings: Settings, names: Sequence[str] = ()) -> NetworkList:
-    """Return this node's local networks, or the named ones; none for a remote cluster. Raises NotFound.
+    """Return this node's local networks, or only the named ones. Raises NotFound.
 
-    Starts no daemon on a node that never had a network. If the worker is down, the cluster's networks can still be
-    listed.
+    The list is empty for a remote cluster. It is also empty on a manager whose worker is down, so that the caller can
+    still list the cluster's networks. No daemon is started on a node that never had a local network.
     """
     paths = settings.paths
     if settings.is_remote:

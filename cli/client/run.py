@@ -1,4 +1,4 @@
-"""Run a command's coroutine: on the event loop, or without one for as long as it only reads from local daemons."""
+"""Run a command's coroutine. Commands that only read from local daemons can run without an event loop."""
 
 from collections.abc import Coroutine
 from contextlib import closing

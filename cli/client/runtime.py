@@ -98,7 +98,7 @@ class RuntimeClient:
         await self._stub.CheckLogin(pb.CheckLoginRequest(registry=registry, login=login), timeout=CALL_TIMEOUT_SECONDS)
 
     async def load(self, archive: BinaryIO) -> tuple[list[StoredImage], dict[str, str]]:
-        """Return the loaded images, and by id the tags of those that have a tag but no repository in the archive."""
+        """Return the loaded images, and a map from image id to tag for the images that have a tag but no repository."""
 
         async def chunks() -> AsyncIterator[pb.LoadImageChunk]:
             while data := archive.read(CHUNK_BYTES):

@@ -39,7 +39,7 @@ class UsersClient:
 
     async def user(self, user: str) -> User:
         (message,) = (await _call(self._stub.ListUsers, pb.ListUsersRequest(users=[user]))).users
-        # It may be written back, and a restriction that this version does not know must not be dropped.
+        # The caller may write the spec back, which would drop any restriction that this version does not know.
         check_understood(message.spec)
         return from_message(message, User)
 

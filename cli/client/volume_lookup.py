@@ -62,9 +62,9 @@ class VolumeLookup:
                     return cluster_volume_json(info)
         raise self._not_found(name)
 
-    async def remove(self, name: str, *, is_announced: bool) -> str:
-        """Remove a volume and return "". A cluster volume that has data is removed only if the user was already warned
-        (`is_announced`); otherwise the warning is returned.
+    async def remove(self, name: str, *, has_warned: bool) -> str:
+        """Remove a volume and return "". If a cluster volume has data and `has_warned` is false, return a warning for
+        the user instead of removing it.
         """
         if not self._only_cluster:
             with suppress(NotFound):
@@ -77,7 +77,7 @@ class VolumeLookup:
 
             async with connect_volumes(self._settings) as client:
                 if info := await client.cluster.find(name):
-                    if not is_announced and (notice := removal_notice(info, now=SYSTEM_CLOCK.now())):
+                    if not has_warned and (notice := removal_notice(info, now=SYSTEM_CLOCK.now())):
                         return notice
                     await client.cluster.remove(info.volume.name)
                     return ""

@@ -114,7 +114,7 @@ async def _find(settings: Settings, name: str, kinds: Sequence[str]) -> Json:
         except (NotFound, InvalidReference):
             continue
         except SwarmError as error:
-            # An ambiguous name is the more useful error, compared with a type that could not be searched.
+            # Prefer an error about an ambiguous name to one about a type that could not be searched.
             search_error = search_error if isinstance(search_error, InvalidArgument) else error
     raise (
         remote_task_error

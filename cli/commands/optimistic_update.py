@@ -17,10 +17,9 @@ ATTEMPTS = 5
 async def update_with_retry(read: Callable[[], Awaitable[Changed]], write: Callable[[Changed], Awaitable[T]]) -> T:
     """Read, modify and write; retry on a version conflict if the spec has not changed.
 
-    The managers write whenever an update starts or ends, which would otherwise break scripts that change a service
-    twice.
-
-    Raises OutOfSequence if another client has changed the spec, so that its change is not silently overwritten.
+    The managers write to a service whenever a rolling update starts or ends. Without the retry, scripts that change a
+    service twice would fail. Raises OutOfSequence if another client has changed the spec, so that its change is not
+    silently overwritten.
     """
     current = await read()
     for _ in range(ATTEMPTS - 1):

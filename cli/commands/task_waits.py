@@ -36,11 +36,11 @@ async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Rep
     Raises FailedPrecondition if the node is made active again meanwhile or does not stop its tasks in time, and if one
     of its tasks is left with nowhere to run, or a cluster volume stays on it.
     """
-    report, is_lost = _without_repeats(notify), False
+    report, is_down = _without_repeats(notify), False
     moves = VolumeMoves(client, lambda move: move.source_node_id == node_id, report)
 
     async def remaining_work() -> RemainingWork | WorkInProgress | None:
-        nonlocal is_lost
+        nonlocal is_down
         node = await client.node(node_id)
         name = node.description.hostname or node.id
         if node.spec.availability is not Availability.DRAIN:
@@ -49,7 +49,7 @@ async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Rep
             )
         if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED):
             notify(f"node {name} is {node.status.state.name.lower()}: its tasks have been replaced")
-            is_lost = True
+            is_down = True
             return None
         listing = await client.tasks(node_ids=[node_id])
         tasks = _active_tasks(listing)
@@ -68,7 +68,7 @@ async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Rep
         return await _pending_placements(client, node_id, report) or _volumes_left(moves, node_id)
 
     await wait_until(client, remaining_work, kinds=("task", "node"), should_poll=moves.may_start)
-    if not is_lost:  # its tasks were not displaced by the drain
+    if not is_down:  # the tasks of a node that is down were replaced regardless of the drain
         await wait_until(client, remaining_placement, kinds=("task", "node"), should_poll=moves.may_start)
 
 

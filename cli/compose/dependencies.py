@@ -48,9 +48,9 @@ def dependencies_of(
 
 
 def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
-    """Return the specs without cyclic dependencies, which would keep the cycle from starting, and warn of them.
+    """Remove cyclic dependencies from the specs and warn about them: the services in a cycle could never start.
 
-    `specs` are in the order of the entries.
+    `specs` must be in the same order as the entries of `services`.
     """
     names = {spec.name: name for name, spec in zip(services.table.entries, specs, strict=True)}
     by_name = {spec.name: spec for spec in specs}
@@ -69,7 +69,7 @@ def with_one_shot_restart_defaults(
 ) -> list[ServiceSpec]:
     """Use `restart: "no"` as the default for services that others wait on to complete, as Compose does.
 
-    Warns if the file itself asks to restart such a service. `specs` are in the order of the entries.
+    Warns if the file itself asks to restart such a service. `specs` must be in the same order as `services`.
     """
     awaited = {dep.service for spec in specs for dep in spec.depends_on if dep.condition is StartCondition.COMPLETED}
     result = []

@@ -27,7 +27,7 @@ _PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
 
 
 class RestrictedPort(Struct, frozen=True):
-    """A port that a file limits to one address. A service's ports are open on all addresses."""
+    """A port that the file binds to one address. pyswarm publishes a service's ports on all addresses."""
 
     port: PortConfig
     address: str
@@ -44,7 +44,7 @@ def ports_of(service: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
             f"the address {item.address} is ignored: the port is published on every address of the node; "
             "use a firewall to restrict access",
         )
-    # Files list a port twice for IPv4 and IPv6. Each entry without a published number gets a port of its own.
+    # Drop duplicates, as files often list a port for both IPv4 and IPv6. Keep all entries without a published port.
     return tuple({port if port.published_port else index: port for index, (_, port) in enumerate(entries)}.values())
 
 

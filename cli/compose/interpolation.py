@@ -37,7 +37,7 @@ _NESTING_MAX = 16
 
 
 class UnreadVariables(Struct, frozen=True):
-    """The variables of a `.env` file that Docker Compose would read implicitly. They only cause warnings."""
+    """The variables of a `.env` file that Docker Compose would read, but pyswarm ignores. Used only for warnings."""
 
     file: str = ""
     values: Mapping[str, str] = {}

@@ -15,8 +15,8 @@ from pyswarm.proto.model.spec import SWITCHES
 class KnownKeys:
     """The keys of one section. `ignored` maps each key to the reason, and `refused` maps each key to a remedy.
 
-    `harmless` lists the values of such keys that match the default behaviour, and so are accepted. Empty values always
-    are.
+    `harmless` lists the values of such keys that match the default behaviour, and so are accepted. Empty values are
+    always accepted.
     """
 
     supported: frozenset[str]
@@ -41,7 +41,7 @@ TOP = KnownKeys(
     },
 )
 
-_CLUSTER = "it has no effect in a cluster"
+_NO_EFFECT = "it has no effect in a cluster"
 _COMPOSE_ONLY = "it applies only to docker compose"
 
 _CONTAINER_KEYS = frozenset(
@@ -70,7 +70,7 @@ SERVICE = KnownKeys(
         "develop": _COMPOSE_ONLY,
         "expose": "every port is open to the services on the same network",
         "external_links": "services of two stacks find each other on an external network that both are on",
-        "mac_address": _CLUSTER,
+        "mac_address": _NO_EFFECT,
         "pull_refresh_after": "each deploy looks up the tag",
     },
     refused={
@@ -217,7 +217,7 @@ MOUNT = KnownKeys(
     ignored={"consistency": "it applies only to Docker Desktop"},
     refused={"image": "Use a volume that the image fills, or a config.", **_EXCLUSIVE},
 )
-BIND = KnownKeys(frozenset({"propagation", "create_host_path", "recursive"}), ignored={"selinux": _CLUSTER})
+BIND = KnownKeys(frozenset({"propagation", "create_host_path", "recursive"}), ignored={"selinux": _NO_EFFECT})
 TMPFS = KnownKeys(frozenset({"size", "mode"}))
 TASK_VOLUME = KnownKeys(frozenset({"memory", "size"}))
 VOLUME_OPTIONS = KnownKeys(frozenset({"nocopy", "subpath", "create_subpath"}), refused={"labels": _NOT_IMPLEMENTED})
@@ -233,12 +233,12 @@ EXTERNAL = KnownKeys(frozenset({"name"}))
 IPAM = KnownKeys(frozenset({"driver", "config", "options"}))
 SUBNET = KnownKeys(frozenset({"subnet", "ip_range", "gateway", "aux_addresses"}))
 
-_OWN_ADDRESS = "each task is assigned an address, and is reached by its service's name"
+_STATIC_ADDRESS_REASON = "each task is assigned an address, and is reached by its service's name"
 _ORDER_REMEDY = "Remove it: a task's interfaces are numbered from eth0, in the order of their networks' names."
 
 NETWORK_USE = KnownKeys(
     frozenset({"aliases", "ready_aliases", "task_aliases", "port_map", "driver_opts"}),
-    ignored={"ipv4_address": _OWN_ADDRESS, "ipv6_address": _OWN_ADDRESS},
+    ignored={"ipv4_address": _STATIC_ADDRESS_REASON, "ipv6_address": _STATIC_ADDRESS_REASON},
     refused={
         "gw_priority": "Remove it: the default route always goes through the node's bridge.",
         "interface_name": _ORDER_REMEDY,

@@ -118,7 +118,7 @@ def drop_replaced_by_keys(
     *,
     is_replaced: Callable[[Iterable[object]], bool] = any,
 ) -> tuple[T, ...]:
-    """Like `drop_replaced`, for entries with several keys. `is_replaced` says if `any` or `all` must be overridden."""
+    """Like `drop_replaced`, for entries with several keys. `is_replaced` is `any` or `all`: how many must reappear."""
     remaining = []
     later: dict[Hashable, set[str]] = {}
     """For each key, the later files that have an entry with it."""

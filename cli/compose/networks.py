@@ -34,7 +34,7 @@ _UNRESTRICTED = {
     "host_binding_ipv4": ("0.0.0.0", "::"),
     "inhibit_ipv4": _OFF,
 }
-"""The options of a bridge that can restrict traffic, with the values that do not."""
+"""Maps each bridge option that can restrict traffic to its values that do not restrict it."""
 
 _DEFINITION_KEYS = ("driver", "driver_opts", "ipam", "internal", "attachable", "enable_ipv6", "labels")
 

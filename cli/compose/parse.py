@@ -41,7 +41,7 @@ from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
 
-_NOTHING_UNREAD = UnreadVariables()
+_NO_DOT_ENV = UnreadVariables()
 
 
 class StackFile(Struct, frozen=True):
@@ -77,7 +77,7 @@ def parse_stack(
     environment: Mapping[str, str],
     read_text: ReadText = _no_file_access,
     folder: str = "",
-    unread: UnreadVariables = _NOTHING_UNREAD,
+    unread: UnreadVariables = _NO_DOT_ENV,
 ) -> StackFile:
     """Return the services of `stack` that `files`, as (name, text), describe together.
 
@@ -103,7 +103,7 @@ def parse_stack(
 def parse_tree(tree: Table, *, stack: str) -> StackFile:
     """Like `parse_stack`, for a generated tree, which has no variables and refers to no files."""
     check_stack_name(stack)
-    return _stack_of(Section(tree, ""), stack, {}, _NOTHING_UNREAD, _no_file_access, "", Warnings())
+    return _stack_of(Section(tree, ""), stack, {}, _NO_DOT_ENV, _no_file_access, "", Warnings())
 
 
 def _stack_of(

@@ -36,7 +36,7 @@ class StackData(Struct, frozen=True):
 
 
 class DeclaredPayloads(Struct, frozen=True):
-    """The stack's secrets or configs: their names in the cluster by their keys in the file, and those to create."""
+    """The stack's secrets or configs. `names` maps each key in the file to the object's name in the cluster."""
 
     names: Mapping[str, str]
     to_create: tuple[StackData, ...]

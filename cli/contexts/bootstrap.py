@@ -82,7 +82,7 @@ async def certify(dialer: Dialer, context: Context, *, invitation: str = "") -> 
 
 
 def learn_cluster(context: Context, cluster: users_pb2.ClusterContact, user: users_pb2.User, address: Address) -> None:
-    """Store what an authenticated manager has reported."""
+    """Cache the roots, manager addresses and identity that an authenticated manager has reported."""
     context.learn(
         roots_pem=cluster.root_ca_pem or context.roots_pem,
         managers=tuple(cluster.manager_addrs),

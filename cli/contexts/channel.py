@@ -133,7 +133,7 @@ class FailoverChannel:
         async with self._lock:
             if self._current is None:
                 try:
-                    self._current = await self._connector.connect(last=self._failed, excluded=attempts.leaderless)
+                    self._current = await self._connector.connect(try_last=self._failed, excluded=attempts.leaderless)
                 except Unreachable as error:
                     raise attempts.no_leader or error from None
             connection = self._current
@@ -157,7 +157,7 @@ class FailoverChannel:
 
 
 class _Attempts:
-    """Decides whether one call may be tried again."""
+    """Tracks the attempts of one call, and decides whether it may be retried."""
 
     def __init__(self, method: str, context: Context) -> None:
         self.is_read_only = rule_of(method).only_looks

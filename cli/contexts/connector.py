@@ -23,7 +23,7 @@ from pyswarm.proto.v1 import users_pb2
 
 EXPIRY_WARNING_SECONDS: Final = 14 * 86400.0
 SWITCH_SECONDS_MAX: Final = 0.5
-"""How long a connected client waits for a connection to a preferred manager."""
+"""How long a client that is already connected tries to switch to another manager."""
 _UNTRUSTED: Final = tls_reason("TLS handshake: CERTIFICATE_VERIFY_FAILED")
 
 
@@ -32,14 +32,14 @@ class Connector:
         self.context = context
         self._dialer = dialer
 
-    async def connect(self, *, last: Address | None = None, excluded: Collection[Address] = ()) -> Connection:
-        """Return a connection to a manager that has accepted the user. `last` is tried after the others.
+    async def connect(self, *, try_last: Address | None = None, excluded: Collection[Address] = ()) -> Connection:
+        """Return a connection to a manager that has accepted the user. `try_last` is tried after the others.
 
         Raises Unavailable, PermissionDenied, and FailedPrecondition if the managers' root is not the context's.
         """
         try:
             is_renewed = await self.renew_if_due()
-            addresses = sorted((a for a in self.context.addresses if a not in excluded), key=lambda a: a == last)
+            addresses = sorted((a for a in self.context.addresses if a not in excluded), key=lambda a: a == try_last)
             try:
                 return await self._first_to_accept(addresses)
             except NoManagerAnswered as error:

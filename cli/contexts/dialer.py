@@ -38,7 +38,7 @@ class NoManagerAnswered(Unreachable):
 
 
 class Connection:
-    """One connection to the listener at `address`. Its local end connects to `target`, which may be a tunnel."""
+    """One connection to the manager at `address`. The socket connects to `target`: that address, or an ssh tunnel."""
 
     channel: grpc.aio.Channel
 
@@ -49,7 +49,7 @@ class Connection:
         self._on_close = on_close
 
     def open_channel(self, credentials: grpc.ChannelCredentials) -> grpc.aio.Channel:
-        # The dialer's deadline applies, which is never later than this one.
+        # This timeout never fires: the dialer's own deadline is shorter.
         self.channel = open_channel(str(self.target), credentials, label=str(self.address), seconds=2 * LOGIN_SECONDS)
         return self.channel
 

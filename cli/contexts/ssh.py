@@ -28,7 +28,7 @@ _MESSAGE_BYTES_MAX: Final = 8192
 _CHUNK_BYTES: Final = 1 << 16
 
 _FORWARDING_FAILED: Final = ("open failed", "stdio forwarding failed", "Stdio forwarding request failed")
-"""What OpenSSH prints when the login succeeded and the target refused. Its exit status is 255 for every failure."""
+"""OpenSSH's messages for a login that succeeded but could not reach the target. It exits with 255 on any failure."""
 
 
 class SshLoginFailed(Unreachable):

@@ -2,7 +2,7 @@
 
     current-context                       the name that `context use` set
     contexts/NAME/context.json            the credentials and the tunnel; only `context` commands write it
-    contexts/NAME/learned-DIGEST.json     the certificate, roots and managers that commands have learned since
+    contexts/NAME/learned-DIGEST.json     a cache of the certificate, roots and managers last reported
     learned/learned-DIGEST.json           the same for PYSWARM_CREDENTIALS, whose key is never stored
 
 Every file is replaced atomically, and there are no locks. DIGEST identifies the configuration that the file extends, so

@@ -81,8 +81,8 @@ class Action(Struct, frozen=True, kw_only=True):
 def service_actions(view: ClusterView, service: Service) -> list[Action]:
     """Return the actions that apply to the service in its current state. The page needs a `RestrictionQuery`."""
     spec, state = service.spec, service.update_status.state
-    denied = write_refusal(view.viewer) or view.outage
-    restricted = denied or view.result(RestrictionQuery(service.id)).value or ""
+    denied_reason = write_refusal(view.viewer) or view.outage
+    restriction = denied_reason or view.result(RestrictionQuery(service.id)).value or ""
 
     def action(name: ActionName, refusal: str, replicas: int | None = None) -> Action:
         text = _SERVICE_TEXTS[name]
@@ -103,11 +103,11 @@ def service_actions(view: ClusterView, service: Service) -> list[Action]:
     actions = []
     if spec.mode.replicated is not None:
         autoscaled = f"The service is autoscaled. {manual_scaling_error(spec).remedy}" if spec.autoscale else ""
-        actions.append(action("scale", denied or autoscaled, spec.mode.replicated.replicas))
-    actions.append(action("restart", denied))
-    actions.append(action("rollback", restricted or ("" if service.previous_spec else "There is no previous spec.")))
+        actions.append(action("scale", denied_reason or autoscaled, spec.mode.replicated.replicas))
+    actions.append(action("restart", denied_reason))
+    actions.append(action("rollback", restriction or ("" if service.previous_spec else "There is no previous spec.")))
     if state in _IN_PROGRESS or state in _PAUSED:
-        actions.append(action("resume" if state in _PAUSED else "pause", restricted))
+        actions.append(action("resume" if state in _PAUSED else "pause", restriction))
     return actions
 
 

@@ -39,7 +39,7 @@ class LogFollower:
         self._send = send
         self._received: deque[_RawLine] = deque(maxlen=LINES_MAX)
         self._origins = {"": ""}
-        self._restart = True
+        self._replaces_lines = True
 
     async def run(self) -> None:
         """Send the logs until they end or cannot be read. Retries while the managers are unavailable."""
@@ -63,7 +63,7 @@ class LogFollower:
             lambda current: self._backend.client.logs(service_ids=service_ids, task_ids=task_ids, options=current),
             options,
         )
-        self._restart, has_ended = True, asyncio.Event()
+        self._replaces_lines, has_ended = True, asyncio.Event()
         self._received.clear()
         failure: SwarmError | None = None
         async with asyncio.TaskGroup() as group:
@@ -106,14 +106,14 @@ class LogFollower:
             is_last = has_ended.is_set()
             batch = sorted(self._received, key=lambda line: line.timestamp)
             self._received.clear()
-            if batch or (self._restart and not is_last):
+            if batch or (self._replaces_lines and not is_last):
                 await self._resolve_origins({line.task_id for line in batch})
                 lines = [
                     LogLine(timestamp, self._origin(id, container), stream, segments_of(data))
                     for timestamp, id, container, stream, data in batch
                 ]
-                await self._send(LogUpdate(self._target, lines, restart=self._restart))
-                self._restart = False
+                await self._send(LogUpdate(self._target, lines, restart=self._replaces_lines))
+                self._replaces_lines = False
 
     def _origin(self, task_id: str, container: str) -> str:
         name, at, node = self._origins.get(task_id, task_id[:12]).partition("@")

@@ -101,7 +101,7 @@ class Mirror:
         if self.outage or now - self._identified_at >= IDENTIFY_SECONDS:
             viewer, warnings = await self._identify(), tuple((await self._client.info()).warnings)
             self._identified_at = now
-        # After an outage the cluster may be a restored one, whose versions mean something else.
+        # The cluster may have been restored from a backup during an outage, so its versions cannot be compared.
         after_version = 0 if self.outage or viewer != self.viewer else self.state.version
         all_counts = now - self._counted_at >= RECOUNT_SECONDS and self.state.has_failures
         response = await get_overview(self._client.channel, after_version=after_version, all_counts=all_counts)

@@ -1,7 +1,7 @@
 """The records from which pages are rendered (pure).
 
 A `ClusterView` always has all nodes and services, with task counts. There may be 150,000 tasks, so those and everything
-else are fetched only while an open page lists a `Query` for them.
+else are fetched only while an open page needs a `Query` for them.
 """
 
 from collections.abc import Mapping, Sequence
@@ -118,7 +118,7 @@ class WhyQuery(Query[control_pb2.Explanation], frozen=True):
 
 
 class RestrictionQuery(Query[str], frozen=True):
-    """Why the viewer may only scale and restart a service, or "". A page with a service's actions needs it."""
+    """The reason why the viewer is limited to scaling and restarting a service, or "" if there is no such limit."""
 
     service_id: str
 

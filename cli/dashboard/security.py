@@ -16,7 +16,7 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from pyswarm.cli.dashboard.credentials import Credentials
 
 LOCKED: Final = 4401
-"""The close code of a WebSocket whose first message was not the token."""
+"""The WebSocket close code for a client that did not send the token as its first message."""
 
 TOKEN_SECONDS: Final = 10.0
 _PING_SECONDS: Final = 30.0

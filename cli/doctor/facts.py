@@ -93,7 +93,7 @@ class Machine(Struct, frozen=True, kw_only=True):
 
 class Reply(Enum):
     ANSWERED = auto()
-    """A TCP connection was made, or a datagram arrived: the other machine sent ICMP port unreachable."""
+    """A TCP connection was made, or a UDP datagram arrived, as shown by an ICMP "port unreachable" reply."""
     REFUSED = auto()
     BLOCKED = auto()
     """There is no route, or a firewall rejected the packet."""

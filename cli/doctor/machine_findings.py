@@ -8,9 +8,9 @@ from pyswarm.proto.errors import DISK_FULL_REMEDY
 
 MIB = 1024**2
 FULL_BYTES = 20 * MIB
-"""A manager reserves 16 MiB whenever it starts."""
-SCARCE_BYTES = 1024 * MIB
-SCARCE_INODES = 10_000
+"""A disk with less free space counts as full, because a manager reserves 16 MiB whenever it starts."""
+LOW_BYTES = 1024 * MIB
+LOW_INODES = 10_000
 
 MESH_KERNEL = (5, 16)
 
@@ -102,9 +102,9 @@ def _disk(disk: Disk, facts: Facts) -> Iterator[Finding]:
         yield Finding("disk", "error", f"no inodes are left at {disk.path}", DISK_FULL_REMEDY)
     elif disk.free_bytes < (FULL_BYTES if holds_images else MIB):
         yield Finding("disk", "error", space_left, DISK_FULL_REMEDY)
-    elif holds_images and disk.free_bytes < SCARCE_BYTES:
+    elif holds_images and disk.free_bytes < LOW_BYTES:
         yield Finding("disk", "warning", space_left, DISK_FULL_REMEDY)
-    elif holds_images and disk.free_inodes is not None and disk.free_inodes < SCARCE_INODES:
+    elif holds_images and disk.free_inodes is not None and disk.free_inodes < LOW_INODES:
         yield Finding("disk", "warning", f"{disk.free_inodes} inodes are left at {disk.path}", DISK_FULL_REMEDY)
     remedy = f"Mount a local disk with ext4, xfs or btrfs at {disk.path}."
     if holds_images and disk.kind in _UNSUPPORTED_FILE_SYSTEMS:

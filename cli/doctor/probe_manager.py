@@ -175,7 +175,7 @@ async def _certificate(result: ManagerProbe, *, padding_bytes: int) -> bytes | N
 
 
 async def _ahead_seconds(result: ManagerProbe, certificate_der: bytes) -> float | None:
-    """Measure the clock skew. A manager timestamp between the start and the end of the call counts as no skew."""
+    """Return how far this machine's clock is ahead of the manager's. A timestamp within the call counts as 0."""
     host = f"[{result.address}]" if ":" in result.address else result.address
     anchor = pinned_root_credentials(ssl.DER_cert_to_PEM_cert(certificate_der).encode())
     try:

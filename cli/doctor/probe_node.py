@@ -41,7 +41,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_port: int | None) -> Facts:
-    """Gather all facts. `remotes` are HOST:PORT, and default to the node's own managers."""
+    """`remotes` are the managers to probe, as HOST:PORT. They default to the node's own managers."""
     # This comes first, so that the probes' own sockets are not reported as ports in use.
     machine = probe_machine(settings.paths)
     record, node = await _node(settings)

@@ -156,7 +156,7 @@ def resolve_network_name(networks: Sequence[NetworkReference], name_or_id: str) 
 
 
 def is_short_id(name_or_id: str, network_id: str) -> bool:
-    """A prefix shorter than a short id counts as a name, so that a new network's name cannot match another's id."""
+    """Whether the text is an id prefix of at least 12 characters. Shorter ones could be another network's name."""
     return len(name_or_id) >= _SHORT_ID and network_id.startswith(name_or_id)
 
 

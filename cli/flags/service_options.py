@@ -34,9 +34,9 @@ from pyswarm.cli.flags.types import (
 from pyswarm.common.specs.log_settings import LOG_DRIVERS
 from pyswarm.proto.model.spec import MODES
 
-_FILE_USE = "NAME or source=…,target=…,uid=…,gid=…,mode=…,propagation=rolling|in-place,signal=…"
+_FILE_SYNTAX = "NAME or source=…,target=…,uid=…,gid=…,mode=…,propagation=rolling|in-place,signal=…"
 """The syntax of `--secret` and `--config` values; see `parse_file_use`."""
-_NETWORK_USE = "NAME or name=…,alias=…,driver-opt=KEY=VALUE"
+_NETWORK_SYNTAX = "NAME or name=…,alias=…,driver-opt=KEY=VALUE"
 
 
 def _repeatable(*names: str, text: str, metavar: str = "TEXT") -> Decorator:
@@ -232,9 +232,9 @@ _CREATE: tuple[Decorator, ...] = (
     *CREATE_HOST_CONFIG_OPTIONS,
     *CREATE_PRIVILEGE_OPTIONS,
     _repeatable("--mount", text="Attach a filesystem mount to the service", metavar="type=…,source=…,target=…"),
-    _repeatable("--secret", text="Specify secrets to expose to the service", metavar=_FILE_USE),
-    _repeatable("--config", text="Specify configurations to expose to the service", metavar=_FILE_USE),
-    _repeatable("--network", text="Network attachments", metavar=_NETWORK_USE),
+    _repeatable("--secret", text="Specify secrets to expose to the service", metavar=_FILE_SYNTAX),
+    _repeatable("--config", text="Specify configurations to expose to the service", metavar=_FILE_SYNTAX),
+    _repeatable("--network", text="Network attachments", metavar=_NETWORK_SYNTAX),
     _repeatable(
         "-p",
         "--publish",
@@ -267,12 +267,12 @@ _UPDATE: tuple[Decorator, ...] = (
     *UPDATE_HOST_CONFIG_OPTIONS,
     *UPDATE_PRIVILEGE_OPTIONS,
     _repeatable("--mount-add", text="Add or update a mount on a service", metavar="type=…,source=…,target=…"),
-    _repeatable("--secret-add", text="Add or update a secret on a service", metavar=_FILE_USE),
+    _repeatable("--secret-add", text="Add or update a secret on a service", metavar=_FILE_SYNTAX),
     _repeatable("--secret-rm", text="Remove a secret", metavar="NAME"),
-    _repeatable("--config-add", text="Add or update a config file on a service", metavar=_FILE_USE),
+    _repeatable("--config-add", text="Add or update a config file on a service", metavar=_FILE_SYNTAX),
     _repeatable("--config-rm", text="Remove a configuration file", metavar="NAME"),
     _repeatable("--mount-rm", text="Remove a mount by its target path", metavar="TARGET"),
-    _repeatable("--network-add", text="Add a network, or update the service's aliases on it", metavar=_NETWORK_USE),
+    _repeatable("--network-add", text="Add a network, or update the service's aliases on it", metavar=_NETWORK_SYNTAX),
     _repeatable("--network-rm", text="Remove a network", metavar="NAME|ID"),
     _repeatable(
         "--publish-add",

@@ -82,7 +82,7 @@ def new_spec(
         mode=_new_mode(flags),
         endpoint_spec=with_published(EndpointSpec(), added=flags.get("publish", ())),
     )
-    return _with_default_order(_with_autoscale(_with_values(spec, flags), flags), flags)
+    return _with_default_order(_with_autoscale(_with_shared_flags(spec, flags), flags), flags)
 
 
 def changed_spec(
@@ -158,7 +158,7 @@ def changed_spec(
             spec.endpoint_spec, added=flags.get("publish_add", ()), removed=flags.get("publish_rm", ())
         ),
     )
-    changed = _with_values(changed, flags)
+    changed = _with_shared_flags(changed, flags)
     # If start-first was the default order and no longer is, for example because a volume was added, reset the order. A
     # stored stop-first is kept, because the user may have chosen it.
     defaults = default_update_order(spec), default_update_order(changed)
@@ -221,7 +221,6 @@ def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | Non
 
 
 def _job_size(job: ReplicatedJob, flags: Flags) -> ReplicatedJob:
-    """Resize a job. Its concurrency is unchanged unless the flags set it."""
     return _with_overrides(job, max_concurrent=flags.get("max_concurrent"), total_completions=flags.get("replicas"))
 
 
@@ -237,7 +236,7 @@ def scaled(spec: ServiceSpec, replicas: int) -> ServiceSpec:
     return replace(spec, mode=ServiceMode(replicated=ReplicatedMode(replicas=replicas)))
 
 
-def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
+def _with_shared_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     """Apply the flags that simply set one field, which create and update share."""
     if spec.mode.replicated_job is not None:
         spec = replace(spec, mode=ServiceMode(replicated_job=_job_size(spec.mode.replicated_job, flags)))

@@ -60,7 +60,7 @@ METADATA = Fields(
 _APPS = ("apps/v1", "apps/v1beta2", "apps/v1beta1", "extensions/v1beta1")
 _RBAC = ("rbac.authorization.k8s.io/v1", "rbac.authorization.k8s.io/v1beta1", "rbac.authorization.k8s.io/v1alpha1")
 _NETWORKING = ("networking.k8s.io/v1", "networking.k8s.io/v1beta1", "extensions/v1beta1")
-_BINDS = "refused if it gives a workload access to the Kubernetes API; a warning if its role does not exist"
+_BINDING_EFFECT = "refused if it gives a workload access to the Kubernetes API; a warning if its role does not exist"
 
 KINDS: Mapping[str, Kind] = {
     "Deployment": Kind(_APPS, "a replicated service", fields=OBJECT),
@@ -84,8 +84,8 @@ KINDS: Mapping[str, Kind] = {
         fields=OBJECT,
     ),
     "NetworkPolicy": Kind(_NETWORKING, "a warning if it limits only ports; refused if it limits peers", fields=OBJECT),
-    "RoleBinding": Kind(_RBAC, _BINDS, fields=_BINDING),
-    "ClusterRoleBinding": Kind(_RBAC, _BINDS, is_namespaced=False, fields=_BINDING),
+    "RoleBinding": Kind(_RBAC, _BINDING_EFFECT, fields=_BINDING),
+    "ClusterRoleBinding": Kind(_RBAC, _BINDING_EFFECT, is_namespaced=False, fields=_BINDING),
     "Role": Kind(_RBAC, "", "without effect", fields=_ROLE),
     "ClusterRole": Kind(_RBAC, "", "without effect", is_namespaced=False, fields=_ROLE),
     "ServiceAccount": Kind(("v1",), "", "without effect", fields=_ACCOUNT),

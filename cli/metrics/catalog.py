@@ -25,7 +25,7 @@ def _histogram(help: str, *labels: str) -> Definition:
 
 
 _NODE: Final = ("node", "node_id")
-"""Hostnames are not unique: a machine that joins again leaves a node of the same name behind."""
+"""The labels of a node. The id is needed because a machine that rejoins leaves an old node with the same hostname."""
 
 _SERVICE: Final = ("stack", "service")
 _TASK: Final = (*_SERVICE, "slot")

@@ -1,6 +1,6 @@
 """Turn one scrape's readings into Prometheus' text format (no I/O).
 
-Nothing is kept between scrapes, so the series of a removed object end. An unknown value has no series.
+Nothing is kept between scrapes, so a removed object's series disappear. An unknown value has no series.
 """
 
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""Read everything that one scrape needs from the managers. Each part may fail without the others."""
+"""Read everything that one scrape needs from the managers. If one call fails, the other results are still used."""
 
 import asyncio
 from collections.abc import Awaitable

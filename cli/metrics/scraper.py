@@ -19,7 +19,7 @@ from pyswarm.proto.errors import PermissionDenied, SwarmError
 from pyswarm.proto.v1 import users_pb2
 
 CACHE_SECONDS: Final = 5.0
-"""The endpoint has no authentication. However often it is called, the managers are asked at most this often."""
+"""Limits how often the managers are queried, since anyone can call the endpoint without authentication."""
 
 _FOLLOW_RETRY_SECONDS: Final = 2.0
 

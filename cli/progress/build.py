@@ -19,7 +19,7 @@ class _Step:
     begun_at: float
     ended_at: float | None = None
     mark: str = ""
-    last: deque[str] = field(default_factory=lambda: deque(maxlen=_KEPT_LINES))
+    tail: deque[str] = field(default_factory=lambda: deque(maxlen=_KEPT_LINES))
     partial_lines: dict[bool, bytes] = field(default_factory=dict)
     """The output after the last newline, keyed by whether it came from standard error."""
 
@@ -54,7 +54,7 @@ class BuildLines:
         if update.kind == _Update.BEGUN:
             return []
         if update.kind == _Update.STATUS:
-            step.last.append(update.text)
+            step.tail.append(update.text)
             return [update.text]
         if update.kind == _Update.OUTPUT:
             *complete, rest = (step.partial_lines.get(update.is_stderr, b"") + update.data).split(b"\n")
@@ -73,13 +73,13 @@ class BuildLines:
     def _timestamped(self, step: _Step, lines: list[bytes], seconds: float) -> list[str]:
         timestamp = f"{seconds:.{3 if seconds < 10 else 2 if seconds < 100 else 1}f}"
         timed = [f"{timestamp} {line.decode(errors='replace')}" for line in lines]
-        step.last.extend(timed)
+        step.tail.extend(timed)
         return timed
 
     def failure_tail(self) -> list[str]:
         """Return the last output lines of the failed step."""
         step = self._failed
-        return ["------", f" > {step.name}:", *step.last, "------"] if step and step.last else []
+        return ["------", f" > {step.name}:", *step.tail, "------"] if step and step.tail else []
 
     def tty_frame(self, now: float, *, columns: int, rows: int, has_ended: bool) -> list[str]:
         """Return the display: all steps, or the last ones that fit. Running steps include their latest output."""
@@ -91,7 +91,7 @@ class BuildLines:
             mark = "CANCELED " if has_ended and step.ended_at is None else step.mark
             lines.append(_fit(f" => {mark}{step.name}", columns - 1 - len(elapsed)) + elapsed)
             if step.ended_at is None and not has_ended:
-                lines += [_fit(f" => => # {line}", columns - 1).rstrip() for line in list(step.last)[-_SHOWN_LINES:]]
+                lines += [_fit(f" => => # {line}", columns - 1).rstrip() for line in list(step.tail)[-_SHOWN_LINES:]]
         suffix = " FINISHED" if has_ended and done == len(steps) and not self._failed else ""
         header = f"[+] Building {max(0.0, now - steps[0].begun_at) if steps else 0:.1f}s ({done}/{len(steps)}){suffix}"
         return [header[: columns - 1], *(lines if has_ended else lines[-max(1, rows - 2) :])]

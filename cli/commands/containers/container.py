@@ -274,6 +274,5 @@ def _echo_each(
 async def _for_each_container(
     settings: Settings, names: Sequence[str], action: Callable[[ContainersClient, str], Awaitable[None]]
 ) -> list[SwarmError]:
-    """Run `action` for each container in order; return the failures."""
     async with connect_containers(settings) as client:
         return await collect_failures(names, partial(action, client))

@@ -1,4 +1,4 @@
-"""`pyswarm container cp`: copy files between this machine and a container, running or not. `service cp` shares it.
+"""`pyswarm container cp`: copy files between this machine and a container, running or not. Also used by `service cp`.
 
 This module applies Docker's rules for the destination: whether the target is a directory, a file or missing, and
 whether the source ends with `/.`. The runtime reads and writes the container's files.
@@ -115,7 +115,7 @@ def _split_argument(text: str) -> tuple[str, str]:
 
 
 class _Files(Protocol):
-    """The files of containers: `ContainersClient` on this node, `TaskFiles` on any."""
+    """Access to a container's files: `ContainersClient` for this node, `TaskFiles` for a task on any node."""
 
     async def stat_file(self, container: str, path: str, /, *, follow: bool) -> FileStat | None: ...
     def read_files(self, container: str, path: str, /, *, follow: bool) -> AsyncIterator[bytes]: ...

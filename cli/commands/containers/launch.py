@@ -1,4 +1,4 @@
-"""Create and start standalone containers from the flags that run.py declares; attach before they start."""
+"""Create standalone containers from the flags that run.py declares, attach to them, and start them."""
 
 import os
 import sys
@@ -125,7 +125,7 @@ async def _pull(runtime: RuntimeClient, image: str, flags: Flags) -> None:
 
 @contextmanager
 def _id_file(name: str | None) -> Iterator[Callable[[str], object]]:
-    """Create the file before the container, so that no container is left behind whose id could not be written."""
+    """Create the --cidfile before the container, so that a failure to create the file leaves no container behind."""
     if not name:
         yield lambda _: None
         return

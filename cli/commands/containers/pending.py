@@ -26,7 +26,7 @@ from pyswarm.proto.paths import NodePaths
 WAITING_SECONDS_MAX = 600.0
 """How long to wait for a task to start: long enough to pull a large image over a slow link."""
 POLL_SECONDS = 0.2
-"""The agent has no socket on which to report a failed task, so its journal is polled."""
+"""How often to read the agent's task journal. It is polled because the agent has no socket to report failed tasks."""
 
 
 class FoundContainer(NamedTuple):
@@ -126,7 +126,7 @@ async def _wait_until_started(settings: Settings, client: ContainersClient, init
             raise _never_started(initial.name, accepted)
         if loop.time() >= deadline:
             raise Unavailable(
-                f"task {initial.name} has not started within {WAITING_SECONDS_MAX:g} s", remedy=_why_remedy(task_id)
+                f"task {initial.name} has not started within {WAITING_SECONDS_MAX:g} s", remedy=_details_remedy(task_id)
             )
         if not has_notified:
             has_notified = True
@@ -142,9 +142,9 @@ def _never_started(name: str, accepted: AcceptedTask | None) -> SwarmError:
         )
     detail = f": {accepted.status.err}" if accepted.status.err else ""
     return FailedPrecondition(
-        f"task {name} has no running container and will not start one{detail}", remedy=_why_remedy(accepted.task.id)
+        f"task {name} has no running container and will not start one{detail}", remedy=_details_remedy(accepted.task.id)
     )
 
 
-def _why_remedy(task_id: str) -> str:
+def _details_remedy(task_id: str) -> str:
     return f"For details, run `pyswarm why {task_id}` on a manager."

@@ -18,7 +18,7 @@ T = TypeVar("T")
 def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T], remote: Callable[[str], T]) -> T:
     """Return `local()`, or else `remote(task)` if `name` refers to a task on another node.
 
-    `local` must look the container up before it does anything. Local containers cost no extra call or import.
+    `local` must look the container up before it changes anything. A local container needs no extra call or import.
     """
     if settings.is_remote:
         _require_task_name(settings, name)
@@ -51,7 +51,7 @@ def _require_task_name(settings: Settings, name: str) -> None:
 
 
 def _service_hint() -> str:
-    """Each command that falls back to a task also exists under `service`."""
+    """Suggest the `service` command of the same name, which exists for every command that can fall back to a task."""
     return f"If that is a service, use `pyswarm service {click.get_current_context().command.name}`"
 
 

@@ -24,7 +24,7 @@ PUSH_TIMEOUT_SECONDS = 90.0
 @asynccontextmanager
 async def image_offers(settings: Settings, client: ControlClient) -> AsyncIterator[ImageOffers]:
     """Yield a client for pushing this node's images to the cluster, through any manager. Raises Unavailable."""
-    # A context is refused: only a node of the cluster can serve an image to it.
+    # The context is passed on so that `runtime_channel` rejects it: only a node can push an image to its cluster.
     async with runtime_channel(Settings(settings.paths, context=settings.context)) as runtime:
         node = read_node_record(settings.paths.node_file)
         yield ImageOffers(runtime=runtime, manager=client.channel, node_id=node.node_id if node is not None else "")

@@ -134,7 +134,7 @@ def init(
         new_availability = availability if is_option_set("availability") else None
         run(_force_new_cluster(settings, {"advertise_addr": address, **data_path}, changes, new_availability))
         return
-    # A node that runs containers may have more addresses than it had at first.
+    # On a repeated init, do not detect the address again: running containers may have added addresses.
     is_repeated = if_needed and settings.paths.node_file.exists()
     keeps_address = is_repeated and not advertise_addr
     address = "" if keeps_address else advertise_address(advertise_addr, machine_addresses())

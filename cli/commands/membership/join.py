@@ -80,7 +80,7 @@ def join(
     managers = list(dict.fromkeys(map(with_port, remotes)))
     options = {
         "token": _read_token(token, token_file),
-        # A node that runs containers may have more addresses than it had when it joined.
+        # On a repeated join, do not detect the address again: running containers may have added addresses.
         "advertise_addr": ""
         if runtime == "docker" or (if_needed and not advertise_addr and settings.paths.node_file.exists())
         else advertise_address(advertise_addr, machine_addresses()),

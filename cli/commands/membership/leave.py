@@ -60,7 +60,7 @@ async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, f
 
     Otherwise a failed drain is only a warning: a machine that is about to be terminated must leave regardless.
     """
-    if not drains and not _may_have_pool(settings.paths):
+    if not drains and not _may_have_volume_pool(settings.paths):
         return
     # Imported late: they load gRPC.
     from pyswarm.cli.client.drain import drain, drain_volumes
@@ -71,7 +71,7 @@ async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, f
         await ask(settings, "status", timeout_seconds=REPLY_TIMEOUT_SECONDS)
         node = read_node_record(settings.paths.node_file)
     except FailedPrecondition:
-        return  # a damaged node record, or another machine's: `leave` reports that
+        return  # the node record is damaged or belongs to another machine, which `leave` reports
     if node is None or not node.managers or (node.is_manager and not force):
         return
     volumes, failure = await _cluster_volumes(settings, force=force), ""
@@ -92,7 +92,7 @@ async def _cluster_volumes(settings: Settings, *, force: bool) -> Sequence[str]:
     from pyswarm.common.clients.pool_volumes import active_pool_volumes
 
     try:
-        return await active_pool_volumes(settings.paths) if _may_have_pool(settings.paths) else ()
+        return await active_pool_volumes(settings.paths) if _may_have_volume_pool(settings.paths) else ()
     except FailedPrecondition as error:
         if not force:
             raise
@@ -100,6 +100,6 @@ async def _cluster_volumes(settings: Settings, *, force: bool) -> Sequence[str]:
         return ()
 
 
-def _may_have_pool(paths: NodePaths) -> bool:
+def _may_have_volume_pool(paths: NodePaths) -> bool:
     # Unlike `Path.exists`, this does not raise for a user who may not read the directory.
     return is_served(paths.runtime_socket) or os.access(paths.runtime / POOL_FILE, os.F_OK)

@@ -91,7 +91,7 @@ def _constraints(texts: Sequence[str]) -> tuple[str, ...]:
 
 
 async def _update(settings: Settings, changes: Mapping[str, object], external_ca: Sequence[str]) -> str | None:
-    """Write the changes; return the unlock key if they turned the lock on."""
+    """Write the changes. Return the unlock key if they enabled autolock."""
     async with connect(settings) as client:
         cluster = await client.cluster(with_tokens=False)
         spec = replace(cluster.spec, **changes)

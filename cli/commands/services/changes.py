@@ -37,9 +37,9 @@ _EXCLUSIVE_FLAGS = ("rollback", "pause", "resume")
 def update_service(
     settings: Settings, /, name: str, detach: bool, quiet: bool, with_registry_auth: bool, **flags: Any
 ) -> None:
-    when = ALWAYS if flags["image"] is not None else RELOADED if flags["force"] else NEVER
+    resolve = ALWAYS if flags["image"] is not None else RELOADED if flags["force"] else NEVER
     if flags.pop("no_resolve_image"):
-        when = NEVER
+        resolve = NEVER
     exclusive = next((key for key in _EXCLUSIVE_FLAGS if flags[key]), None)
     if exclusive is not None:
         others = [key for key, value in flags.items() if key != exclusive and value not in (None, (), False)]
@@ -61,7 +61,9 @@ def update_service(
     echo_warnings(preference_warnings(map(parse_preference, flags["placement_pref_add"])))
     changes = {name: lambda row: changed_spec(row.service.spec, flags, os.environ, current_replicas=row.desired)}
     run_and_follow(
-        _update(settings, changes, click.echo, when=when, with_logins=with_registry_auth, detach=detach, quiet=quiet),
+        _update(
+            settings, changes, click.echo, resolve=resolve, with_logins=with_registry_auth, detach=detach, quiet=quiet
+        ),
         status_command=f"pyswarm service ps {name}",
     )
 
@@ -90,7 +92,7 @@ async def _update(
     changes: dict[str, Callable[[ServiceRow], ServiceSpec]],
     on_written: Callable[[str], None],
     *,
-    when: str = NEVER,
+    resolve: str = NEVER,
     with_logins: bool = False,
     detach: bool,
     quiet: bool,
@@ -102,7 +104,7 @@ async def _update(
             goal, has_new_routes = await update_with_retry(
                 lambda: client.service_row(name),
                 lambda current: _write(
-                    settings, client, current, changes[name], when=when, with_logins=with_logins, detach=detach
+                    settings, client, current, changes[name], resolve=resolve, with_logins=with_logins, detach=detach
                 ),
             )
             on_written(name)
@@ -124,7 +126,7 @@ async def _write(
     row: ServiceRow,
     change: Callable[[ServiceRow], ServiceSpec],
     *,
-    when: str,
+    resolve: str,
     with_logins: bool,
     detach: bool,
 ) -> tuple[Goal, bool]:
@@ -132,8 +134,8 @@ async def _write(
     service, spec = row.service, change(row)
     validate_service_spec(spec)
     logins = await logins_to_send(settings, client, [spec]) if with_logins else {}
-    if when != NEVER:
-        (spec,) = await pin_images(settings, client, [spec], deployed=[service.spec], when=when, logins=logins)
+    if resolve != NEVER:
+        (spec,) = await pin_images(settings, client, [spec], deployed=[service.spec], when=resolve, logins=logins)
     elif not has_same_images(spec, service.spec):
         spec = with_platforms(spec, ())
     if replace(spec, labels=service.spec.labels) != service.spec:

@@ -36,7 +36,7 @@ def create_service(
     with_registry_auth: bool,
     **flags: Any,
 ) -> None:
-    when = NEVER if flags.pop("no_resolve_image") else ALWAYS
+    resolve = NEVER if flags.pop("no_resolve_image") else ALWAYS
     from_files = [entry for name in flags["env_file"] for entry in parse_env_file(name, read_text(name))]
     flags["env"] = (*from_files, *flags["env"])
     flags["security_opt"] = with_profiles_read(flags["security_opt"], read_text)
@@ -45,17 +45,17 @@ def create_service(
     validate_service_spec(spec)
     echo_warnings(preference_warnings(map(parse_preference, flags["placement_pref"])))
     run_and_follow(
-        _create(settings, spec, when=when, with_logins=with_registry_auth, detach=detach, quiet=quiet),
+        _create(settings, spec, resolve=resolve, with_logins=with_registry_auth, detach=detach, quiet=quiet),
         status_command=f"pyswarm service ps {spec.name}",
     )
 
 
 async def _create(
-    settings: Settings, spec: ServiceSpec, *, when: str, with_logins: bool, detach: bool, quiet: bool
+    settings: Settings, spec: ServiceSpec, *, resolve: str, with_logins: bool, detach: bool, quiet: bool
 ) -> None:
     async with connect(settings) as client:
         logins = await logins_to_send(settings, client, [spec]) if with_logins else {}
-        (spec,) = await pin_images(settings, client, [spec], when=when, logins=logins)
+        (spec,) = await pin_images(settings, client, [spec], when=resolve, logins=logins)
         echo_warnings(await unmet_needs(client, [spec]))
         service = await client.create_service(spec, logins=logins)
         click.echo(service.id)

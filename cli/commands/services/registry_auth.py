@@ -36,7 +36,7 @@ async def _find(settings: Settings, registry: str) -> Login:
     from pyswarm.common.node.login_lookup import find_login, load_logins
 
     docker_directory = Path(os.environ.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker"))
-    # This node's logins are not sent to the cluster of a context, which may be another one.
+    # A context may point to a different cluster, which must not receive this node's logins.
     node_files = [settings.paths.registry_logins] if settings.context is None else []
     for file in (*node_files, docker_directory / "config.json"):
         if not os.access(file, os.R_OK):

@@ -50,7 +50,7 @@ def parse_texts(
         read_text=relative_reader(files),
         folder=str(_base_directory(files).absolute()),
         # With `--env-file`, Docker Compose does not read `.env` either.
-        unread=UnreadVariables() if has_env_files else _unread_dot_env(_base_directory(files) / ".env", environment),
+        unread=UnreadVariables() if has_env_files else _ignored_dot_env(_base_directory(files) / ".env", environment),
     )
     echo_warnings(parsed.warnings)
     return parsed
@@ -85,7 +85,7 @@ def echo_changes(changes: Sequence[StackChange]) -> None:
             click.echo(f"{change.kind.title()} {change.name} is {change.action}")
 
 
-def _unread_dot_env(path: Path, environment: Mapping[str, str]) -> UnreadVariables:
+def _ignored_dot_env(path: Path, environment: Mapping[str, str]) -> UnreadVariables:
     """Return the variables in the `.env` file that pyswarm ignores. It is not an input, so errors are ignored."""
     try:
         # `.env` may also be a virtual environment, or a pipe that a password manager fills.

@@ -68,7 +68,7 @@ def deploy(
             settings,
             read_request(inputs, name, on_change),
             prune=prune,
-            when=resolve_image,
+            resolve=resolve_image,
             with_logins=with_registry_auth,
             detach=detach,
             quiet=quiet,
@@ -102,7 +102,7 @@ async def _deploy(
     request: StackRequest,
     *,
     prune: bool,
-    when: str,
+    resolve: str,
     with_logins: bool,
     detach: bool,
     quiet: bool,
@@ -112,7 +112,7 @@ async def _deploy(
         rows = await client.services(stack=name)
         parsed = await adapt_to_cluster(client, request, rows)
         logins = await logins_to_send(settings, client, parsed.services) if with_logins else {}
-        services = await pin_stack_images(settings, client, parsed.services, rows, when=when, logins=logins)
+        services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve, logins=logins)
         services = without_implied_network_on_windows(services, parsed)
         echo_warnings(await unmet_needs(client, services))
         ids = {row.service.spec.name: row.service.id for row in rows}

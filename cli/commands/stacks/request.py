@@ -62,7 +62,7 @@ async def adapt_to_cluster(client: ControlClient, request: StackRequest, rows: S
     _check_restricted_ports(request.parsed, rows)
     parsed = await adapt_networks(client, request.parsed, rows)
     if request.is_from_manifests:
-        # Pods list no networks.
+        # Kubernetes Pods do not declare networks, so they are all on the default network.
         return replace(parsed, on_default_network=frozenset(spec.name for spec in parsed.services))
     # Privileges are left out only for Compose files, which earlier versions deployed without them.
     return await adapt_to_node_policies(client, parsed)
@@ -94,7 +94,7 @@ def explaining_refusals(request: StackRequest, policy: ContentPolicy) -> Iterato
         if error.reason != Reason.SECRET_CHANGED or policy.kept_secrets:
             raise
         if len(policy.rotated_secrets) == len(request.secrets):
-            raise  # it belongs to another stack, and neither choice helps
+            raise  # the secret belongs to another stack, so neither `--secrets` value helps
         raise _secret_changed(error, request) from error
 
 
@@ -140,9 +140,9 @@ async def adapt_to_node_policies(client: ControlClient, parsed: StackFile) -> St
                 remedy="To run it with the default profile instead, remove the option from the file.",
             )
     echo_warnings(warnings)
-    return replace(parsed, services=tuple(_without(spec, keys.get(spec.name, ())) for spec in parsed.services))
+    return replace(parsed, services=tuple(_without_keys(spec, keys.get(spec.name, ())) for spec in parsed.services))
 
 
-def _without(spec: ServiceSpec, keys: tuple[str, ...]) -> ServiceSpec:
+def _without_keys(spec: ServiceSpec, keys: tuple[str, ...]) -> ServiceSpec:
     template = spec.task_template
     return replace(spec, task_template=replace(template, container_spec=without(template.container_spec, keys)))

@@ -119,7 +119,7 @@ async def _execute_in_one(
         return _Outcome(label, EXIT_BROKEN_STREAM, f"lost the connection: {error.cause}", error.remedy)
     except SwarmError as error:
         if isinstance(error, PermissionDenied) and not is_authorized:
-            raise  # the managers would refuse every task, whereas each node has its own policy
+            raise  # a refusal by the managers applies to all tasks; a refusal by a node only to its own
         remedy = error.remedy or "Check the tasks with `pyswarm service ps`."
         return _Outcome(label, EXIT_BROKEN_STREAM, f"not reached: {error.message}", remedy)
 

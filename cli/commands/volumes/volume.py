@@ -138,12 +138,12 @@ def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str])
 def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: bool) -> None:
     """Remove a volume. The confirmation prompt runs outside the event loop, so that Ctrl-C can interrupt it."""
     try:
-        if notice := run(VolumeLookup(settings, only_cluster=only_cluster).remove(name, is_announced=False)):
-            if force or not _is_typed_at_a_prompt():
+        if notice := run(VolumeLookup(settings, only_cluster=only_cluster).remove(name, has_warned=False)):
+            if force or not _is_run_interactively():
                 echo_warnings([notice])
             else:
                 click.confirm(f"{escape_line(notice[0].upper() + notice[1:])} Continue?", abort=True, err=True)
-            run(VolumeLookup(settings, only_cluster=True).remove(name, is_announced=True))
+            run(VolumeLookup(settings, only_cluster=True).remove(name, has_warned=True))
     except NotFound as error:
         if not force:
             raise
@@ -165,7 +165,7 @@ def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
     ]
 
 
-def _is_typed_at_a_prompt() -> bool:
+def _is_run_interactively() -> bool:
     """Whether the user typed this command at a shell prompt. Scripts must not be prompted, even on a terminal.
 
     Only an interactive shell makes a command the leader of a foreground process group in the shell's own session.

@@ -1,7 +1,7 @@
-"""Parse a service's init containers and sidecars: Compose's `pre_start`, and pyswarm's `sidecars`.
+"""Parse a service's companions: its init containers and sidecars, from Compose's `pre_start` and pyswarm's `sidecars`.
 
-A step of `pre_start` inherits as in Compose's schema: the service's environment, mounts and working
-directory, and without an image of its own, the service's image and user.
+As in Compose, a step of `pre_start` inherits the service's environment, mounts and working directory. A step without an
+image also inherits the service's image and user.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,8 @@
 """Parse a service's privileges, devices, GPUs, namespaces and cgroup tuning.
 
-A key that was formerly ignored (`specs/formerly_ignored.py`) may hold anything in files that already deploy, so a value
-that cannot be applied is a warning. It is an error for all other keys, and for a seccomp or AppArmor profile, which may
-be stricter than the default.
+Earlier releases ignored some of these keys (`specs/formerly_ignored.py`), so existing files may have invalid values for
+them, which only cause a warning. An invalid value is an error for all other keys, and for a seccomp or AppArmor
+profile, which may be stricter than the default.
 """
 
 from collections.abc import Callable, Iterator

@@ -48,7 +48,7 @@ def plot(series: Series, unit: Unit, *, now: float, deploys: Sequence[float] = (
     step = max(series.step_seconds, 1.0)
     end = series.times[-1]
     if now - end > _GAP_STEPS * step:  # until then, the next sample is not late and no gap is drawn
-        end = math.ceil(now / step) * step  # whole steps, or the chart would change every second
+        end = math.ceil(now / step) * step  # round to whole steps, or the chart would change every second
     minutes = next((m for m in _WINDOWS_MINUTES if end - m * 60 <= series.times[0]), _WINDOWS_MINUTES[-1])
     start = end - minutes * 60
     highest = max(value for _, value in samples)

@@ -87,7 +87,7 @@ def _cards(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
 
 
 def _chips_by_node(view: ClusterView, page: TaskPage) -> Mapping[str, list[h.Node]]:
-    # By age, so that a service keeps its colour when others are added.
+    # Assign colours by age, so that a service keeps its colour when others are added.
     by_age = sorted(view.services.values(), key=lambda row: row.service.created_at)
     colours = {row.service.id: index % _SERVICE_COLOURS for index, row in enumerate(by_age)}
     task_list = page.task_list

@@ -41,7 +41,7 @@ def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     if tab == "tasks":
         queries += [_usage_query(service), _history_query(service), _deploys_query(service)]
         queries += tasks.needs(view, tasks.tasks_query(request, service_id=service.id))
-        queries += crashes.needs(_crash(view, request, row))
+        queries += crashes.needs(_crash_status(view, request, row))
     if tab == "events":
         queries.append(EventsQuery(service=service.spec.name))
     return queries
@@ -63,7 +63,7 @@ def content(view: ClusterView, request: Request) -> Content:
     sections = {
         "heading": [ui.heading(name, ui.badge(status), trail=trail, tools=buttons), _facts(view, row)],
         "problem": why_summary(view, service.id, status, service_url(name, "why")),
-        "crash": [crashes.output_card(view, crash) for crash in _crash(view, request, row)] if tab == "tasks" else None,
+        "crash": [crashes.output_card(view, s) for s in _crash_status(view, request, row)] if tab == "tasks" else None,
         "tabs": ui.tabs(request, tab, _TABS),
         "charts": _charts(view, row) if tab == "tasks" else None,
         f"tab-{tab}": _panel(view, request, row, tab),
@@ -75,7 +75,7 @@ def _find(view: ClusterView, name: str) -> ServiceRow | None:
     return next((row for row in view.services.values() if row.service.spec.name == name), view.services.get(name))
 
 
-def _crash(view: ClusterView, request: Request, row: ServiceRow) -> list[Status]:
+def _crash_status(view: ClusterView, request: Request, row: ServiceRow) -> list[Status]:
     """Return the status of the ended task that explains the service's problem, if any.
 
     The task list is searched too, because the task counts omit old failures.

@@ -35,7 +35,7 @@ _COLUMNS: Final = (
     Column("Memory", "number"),
 )
 _WEB_SCHEMES: Final = {80: "http", 3000: "http", 8000: "http", 8080: "http", 443: "https", 8443: "https"}
-"""A spec does not name the protocol above TCP, so only these container ports are shown as links."""
+"""A spec does not say which ports serve HTTP, so only these well-known container ports are shown as links."""
 
 
 def needs(view: ClusterView, request: Request) -> list[Query[Any]]:

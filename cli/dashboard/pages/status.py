@@ -50,22 +50,22 @@ def _service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
         return Status("warn" if service.hold.remedy else "busy", "Waiting", service.hold.why)
     if service.spec.mode.is_job:
         return _job_status(service, tasks)
-    shortage: Tone = "bad" if row.running == 0 < row.desired else "warn"
+    degraded_tone: Tone = "bad" if row.running == 0 < row.desired else "warn"
     if update.state in _PAUSES:
-        return Status(shortage, _PAUSES[update.state], update.message)
+        return Status(degraded_tone, _PAUSES[update.state], update.message)
     if tasks.port_problem and update.state not in _UPDATES:
         return Status("bad" if tasks.not_serving >= row.running else "warn", "Not serving", tasks.port_problem)
     if restarts and not restarts.is_running and not (tasks.pending and tasks.problem):
-        return _restart_status(shortage, _UPDATES.get(update.state, "Restarting"), restarts)
+        return _restart_status(degraded_tone, _UPDATES.get(update.state, "Restarting"), restarts)
     if row.running < row.desired and tasks.problem:
         label = _UPDATES.get(update.state) or ("Degraded" if row.running else "Down")
-        return Status(shortage, label, tasks.problem)
+        return Status(degraded_tone, label, tasks.problem)
     if update.state in _UPDATES:
         return Status("busy", _UPDATES[update.state])
     if row.running < row.desired:
         if tasks.starting or tasks.pending:
             return Status("busy", "Starting")
-        return Status(shortage, "Degraded" if row.running else "Down", f"{row.running} of {row.desired} tasks run")
+        return Status(degraded_tone, "Degraded" if row.running else "Down", f"{row.running} of {row.desired} tasks run")
     if row.desired == 0:
         return Status("idle", "No replicas")
     if restarts and restarts.count >= _UNSTABLE_RESTARTS:

@@ -25,7 +25,7 @@ from pyswarm.proto.model.states import MountType
 Flags = Mapping[str, Any]
 
 STREAMS: Final = ("stdin", "stdout", "stderr")
-_VERSION: Final = (1, 44)
+_API_VERSION: Final = (1, 44)
 _NUMBER_MAX: Final = 2**63 - 1
 _RATES: Final = {
     "device_read_bps": "BlkioDeviceReadBps",
@@ -40,14 +40,14 @@ class Caller(Struct, frozen=True):
 
     environment: Mapping[str, str]
     directory: str
-    text_of: Callable[[str], str]
+    read_text: Callable[[str], str]
     terminal_size: tuple[int, ...] = ()
 
 
 def new_container(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> tuple[StandaloneSpec, list[str]]:
     """Return the requested container's spec, and warnings. Raises InvalidArgument; file read errors propagate."""
     body = JsonObject(_body(flags, image, command, caller))
-    spec, warnings = parse_create_request(body, name=flags["name"] or "", version=_VERSION)
+    spec, warnings = parse_create_request(body, name=flags["name"] or "", version=_API_VERSION)
     mounts = [
         replace(mount, source=_absolute_source(mount.source, caller)) if mount.type is MountType.BIND else mount
         for mount in map(parse_mount, flags["mount"])
@@ -107,7 +107,7 @@ def attached_streams(flags: Flags) -> frozenset[str]:
 
 
 def _env_file_entries(files: Sequence[str], caller: Caller) -> list[str]:
-    return [entry for file in files for entry in parse_env_file(file, caller.text_of(file))]
+    return [entry for file in files for entry in parse_env_file(file, caller.read_text(file))]
 
 
 def _mounts(flags: Flags, caller: Caller) -> Json:
@@ -183,4 +183,4 @@ def _confinement(flags: Flags, caller: Caller) -> Json:
 def _with_profile(option: str, caller: Caller) -> str:
     name, value = name_and_value(option)
     is_file = name == "seccomp" and value != "builtin" and is_profile_path(value)
-    return f"seccomp={caller.text_of(value)}" if is_file else option
+    return f"seccomp={caller.read_text(value)}" if is_file else option

@@ -63,7 +63,7 @@ _TLS_ACME = "kubernetes.io/tls-acme"
 _ISSUERS = ("cert-manager.io/issuer", "cert-manager.io/cluster-issuer")
 _HTTPS_ONLY = frozenset({("ssl-redirect", "true"), ("force-ssl-redirect", "true"), ("ingress.allow-http", "false")})
 """Annotations that ask for a redirect to HTTPS, which every https route already does."""
-_ANY_SUFFIXES = ("/*", "/.*", "/(.*)")
+_WILDCARD_SUFFIXES = ("/*", "/.*", "/(.*)")
 
 
 @dataclass(frozen=True)
@@ -141,7 +141,7 @@ def _host(parent: Reader, key: str, text: str) -> str:
 def _path(entry: Reader, host: str, services: Mapping[str, KubernetesService]) -> IngressPath:
     is_exact = entry.choice("pathType", ("Exact", "Prefix", "ImplementationSpecific")) == "Exact"
     path = entry.text("path")
-    if not is_exact and path.endswith(_ANY_SUFFIXES):
+    if not is_exact and path.endswith(_WILDCARD_SUFFIXES):
         path = path.rpartition("/")[0]
     try:
         path = parse_path(path, is_exact=is_exact)

@@ -50,8 +50,8 @@ class DownwardApi:
             return _listing(self._mapping(path))
         values = self._metadata() if is_file else self._metadata() | self._placement()
         if path and path not in values:
-            place = "a file" if is_file else "a variable"
-            selector.error("fieldPath", f'"{path}" is not available in {place}', suggestion(path, values))
+            usage = "a file" if is_file else "a variable"
+            selector.error("fieldPath", f'"{path}" is not available in {usage}', suggestion(path, values))
         return values.get(path)
 
     def resource(self, parent: Reader, own_container: str) -> Parts | None:

@@ -28,7 +28,7 @@ HELPER_PREFIX = "PYSWARM_SECRET_"
 
 _PASSWORD_SUFFIXES = ("PASSWORD", "PASSWD", "_PASS")
 _PASSWORD_CHARACTERS_MIN = 8
-"""The minimum length excludes switches such as ALLOW_EMPTY_PASSWORD=yes."""
+"""Shorter values are assumed to be switches, such as ALLOW_EMPTY_PASSWORD=yes, and not passwords."""
 
 _OPTIONAL = "a missing object or key sets no variable"
 
@@ -222,7 +222,7 @@ class Environment:
         return (self._service_variables[reference.name],) if reference.name in self._service_variables else None
 
     def _charge_size(self, value: Parts) -> Parts:
-        """Count the value against the size limit: each variable can double the length of the previous one."""
+        """Count the value against the size limit, because nested references can grow exponentially."""
         if self._substituted_characters > MAX_SERVICE_BYTES:
             return ()
         self._substituted_characters += sum(len(part) if isinstance(part, str) else 16 for part in value)

@@ -9,7 +9,7 @@ from pyswarm.common.values.ports import PORT_MAX
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 
 KUBE_DNS = f"kube-dns.kube-system.svc.cluster.local:{EMBEDDED_DNS_ADDRESS}"
-"""Charts write this name into nginx's `resolver` directive."""
+"""An /etc/hosts entry that points Kubernetes' DNS name, which charts use in nginx's `resolver`, at our DNS server."""
 
 _HOSTNAME_MAX = 64
 _DNS_POLICIES = ("ClusterFirst", "ClusterFirstWithHostNet", "Default", "None")

@@ -148,7 +148,7 @@ class PodVolumes:
 
 
 def _claimed(volume: ClaimedVolume) -> Directory:
-    """Kubernetes never fills a volume with the image's files."""
+    """Return a claim's mount. Volumes get `nocopy`, because Kubernetes never fills them with the image's files."""
     options = {"nocopy": True} if volume.type == "volume" else {"create_host_path": volume.creates_source or None}
     return Directory(volume.type, volume.source, volume.read_only, options, volume.node_selector)
 

@@ -270,27 +270,27 @@ class _UnboundVolumes:
     def __init__(self, volumes: Mapping[str, Manifest]) -> None:
         self._volumes = volumes
         self._index = PodIndex({name: volume.labels for name, volume in volumes.items()})
-        self._traits = {name: _traits_of(pv, pv.root.child("spec").child("capacity")) for name, pv in volumes.items()}
+        self._props = {name: _props_of(pv, pv.root.child("spec").child("capacity")) for name, pv in volumes.items()}
         self._groups: dict[_VolumeProperties, OrderedDict[str, None]] = defaultdict(OrderedDict)
-        for name, traits in self._traits.items():
-            self._groups[traits][name] = None
+        for name, props in self._props.items():
+            self._groups[props][name] = None
 
     def take(self, claim: Manifest) -> Manifest | None:
         spec = claim.root.child("spec")
-        request = _traits_of(claim, spec.child("resources", CLAIM_RESOURCES).child("requests"))
+        request = _props_of(claim, spec.child("resources", CLAIM_RESOURCES).child("requests"))
         if selector := label_selector(spec, "selector"):
-            names = [name for name in self._index.select(selector) if name in self._groups[self._traits[name]]]
+            names = [name for name in self._index.select(selector) if name in self._groups[self._props[name]]]
         else:
             names = [next(iter(group)) for group in self._groups.values() if group]
-        fitting = [(self._traits[name], name) for name in names if self._traits[name].satisfies(request)]
+        fitting = [(self._props[name], name) for name in names if self._props[name].satisfies(request)]
         if not fitting:
-            if not selector and any(traits.satisfies(request) for traits in self._groups):
+            if not selector and any(props.satisfies(request) for props in self._groups):
                 claim.root.warn("", "becomes a local volume: other claims have taken the PersistentVolumes that fit")
             return None
-        traits, name = min(fitting)
-        del self._groups[traits][name]
+        props, name = min(fitting)
+        del self._groups[props][name]
         # Kubernetes stores a binding, whereas here each deploy computes it again.
-        if len(fitting) > 1 or (self._groups[traits] and not selector):
+        if len(fitting) > 1 or (self._groups[props] and not selector):
             claim.root.warn(
                 "",
                 "fits several PersistentVolumes, so a later deploy with other claims or volumes may give it another; "
@@ -299,7 +299,7 @@ class _UnboundVolumes:
         return self._volumes[name]
 
 
-def _traits_of(manifest: Manifest, resources: Reader) -> _VolumeProperties:
+def _props_of(manifest: Manifest, resources: Reader) -> _VolumeProperties:
     spec = manifest.root.child("spec")
     annotated = (manifest.annotations[key] for key in _CLASS_ANNOTATIONS if key in manifest.annotations)
     class_name = next(annotated, spec.text("storageClassName"))

@@ -26,7 +26,7 @@ _KEY = re.compile(r"[a-zA-Z0-9._-]{1,253}")
 _USABLE_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]*[a-zA-Z0-9]")
 _NOT_PLAIN_TEXT = re.compile(r"[^\t\n -~\xa0-\u2027\u202a-\ud7ff]")
 _NAME_CHARACTERS_MAX = 64 - len(".1234567")
-"""Leaves room for a version's suffix."""
+"""The store's limit on names, minus room for a version suffix."""
 _STACK_CHARACTERS_RESERVED = 16
 """Reserved for the stack name, so that the output of `stack config` works with any stack name up to this length."""
 _TOKEN_TYPE = "kubernetes.io/service-account-token"

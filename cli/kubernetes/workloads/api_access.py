@@ -77,7 +77,7 @@ def _is_dangling(binding: Manifest, manifests: Manifests) -> bool:
     if manifests.get(kind, name) is not None:
         return False
     if kind == "Role":
-        return binding.namespace in ("", manifests.namespace)  # other namespaces, such as kube-system, have their own
+        return binding.namespace in ("", manifests.namespace)  # other namespaces have roles of their own
     # OpenShift's roles for security context constraints only admit pods.
     is_built_in = name in _USER_FACING_ROLES or (name.startswith("system:") and not name.startswith(_OPENSHIFT_SCC))
     return not is_built_in

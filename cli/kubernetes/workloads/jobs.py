@@ -13,7 +13,7 @@ from pyswarm.proto.model.spec import CronSchedule
 
 _BACKOFF_LIMIT = 6
 _MISSED_RUN_WINDOW_SECONDS = 24 * 3600
-"""Kubernetes has no deadline by default."""
+"""The default for `startingDeadlineSeconds`. It is long because Kubernetes has no deadline by default."""
 _WEIGHT_ANNOTATION = "helm.sh/hook-weight"
 
 
@@ -73,7 +73,7 @@ def hook_dependencies(workloads: Mapping[str, Workload]) -> dict[str, dict[str, 
         dependencies.update({item.service: {pre_install[-1]: completed} for item in ordinary})
     if post_install:
         started: Value = {"condition": "service_started", "required": False}
-        awaited = {item.service: started for item in ordinary if _starts_by_itself(item)}
+        awaited = {item.service: started for item in ordinary if _starts_all_tasks(item)}
         dependencies[post_install[0]] = {**dependencies.get(post_install[0], {}), **awaited}
     return dependencies
 
@@ -89,6 +89,6 @@ def _hook_order(workload: Workload) -> tuple[int, str]:
     return sign * (parse_integer(digits.lstrip("0")) or 0), workload.manifest.name
 
 
-def _starts_by_itself(workload: Workload) -> bool:
-    """Whether all its tasks start even if none gets ready until a post-install hook has run."""
+def _starts_all_tasks(workload: Workload) -> bool:
+    """Whether all of the workload's tasks can start before any is ready, so a post-install hook can wait for them."""
     return workload.is_replicated and (workload.replicas == 1 or not starts_in_order(workload))

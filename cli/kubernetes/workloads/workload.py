@@ -20,7 +20,7 @@ POD_INDEX_LABEL = "apps.kubernetes.io/pod-index"
 _ORDINAL = re.compile(r"0|[1-9][0-9]{0,8}")
 _TASK_ID_CHARACTERS = 25
 _SERVICE_KEY_CHARACTERS_MIN = 8
-"""Long enough for a hash."""
+"""The stack name must leave at least this much room for a service's key, which may be a hash."""
 
 
 @dataclass(frozen=True)
