@@ -192,7 +192,7 @@ class NodePaths:
 
     @property
     def docker_socket(self) -> Path:
-        """The Docker Engine API. pyswarmd holds it open, so that it stays the same file."""
+        """The Docker Engine API's socket. pyswarmd holds it open, so that the file survives a restart of the API."""
         return self.run / "docker.sock"
 
     @property

@@ -73,19 +73,19 @@ def prune_payloads(snapshot: Snapshot, kind: str, *, everything: bool) -> tuple[
     """Remove unused old versions of secrets or configs. With `everything`, also remove unused newest versions."""
     candidates: list[Payload] = [*(snapshot.secrets() if kind == "secret" else snapshot.configs())]
     if not everything:
-        newest: dict[str, str] = {}
-        candidates = [p for p in candidates if not _is_newest(snapshot, p, newest)]
+        newest_ids: dict[str, str] = {}
+        candidates = [p for p in candidates if not _is_newest(snapshot, p, newest_ids)]
     unused = unused_versions(snapshot, candidates)
     names = tuple(sorted(p.spec.name for p in unused))
     return Plan(_deletes(unused), why=f"{len(unused)} {kind}s were pruned" if unused else ""), names
 
 
-def _is_newest(snapshot: Snapshot, payload: Payload, newest: dict[str, str]) -> bool:
-    """`newest` caches the id of the newest version for each base name."""
+def _is_newest(snapshot: Snapshot, payload: Payload, newest_ids: dict[str, str]) -> bool:
+    """Whether this is the newest version. `newest_ids` caches the id of the newest version for each base name."""
     base = name_key(base_name(payload))
-    if base not in newest:
-        newest[base] = versions_of(snapshot, payload)[-1].id
-    return newest[base] == payload.id
+    if base not in newest_ids:
+        newest_ids[base] = versions_of(snapshot, payload)[-1].id
+    return newest_ids[base] == payload.id
 
 
 def base_name(payload: Payload) -> str:

@@ -49,7 +49,6 @@ def secret_versions(snapshot: Snapshot, name: str) -> tuple[Secret, ...]:
 
 
 def config_versions(snapshot: Snapshot, name: str) -> tuple[Config, ...]:
-    """Like `secret_versions`, for a config."""
     return tuple(sorted(snapshot.configs_named(name), key=version_number))
 
 
@@ -78,7 +77,10 @@ def create_payload(snapshot: Snapshot, spec: SecretSpec | ConfigSpec, *, new_id:
 
 
 def relabel_payload(payload: Payload, version: int, labels: dict[str, str], *, same_data: bytes = b"") -> Plan:
-    """Raises OutOfSequence if the object is not at `version`, and InvalidArgument if `same_data` is set but differs."""
+    """Replace the labels. `same_data` is the content that the client sent, if any; it must equal the stored content.
+
+    Raises OutOfSequence if the object is not at `version`, and InvalidArgument if the content differs.
+    """
     kind, name = kind_of_payload(payload.spec), payload.spec.name
     if version and payload.version != version:
         raise OutOfSequence(f"{kind} {name} is at version {payload.version}, not {version}")

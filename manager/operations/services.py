@@ -128,7 +128,7 @@ def update_service(
 
 
 def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:
-    """Return `as_sent` if it can be stored, else None. Without it, the service is merely shown with its defaults."""
+    """Return the record of the client's original spec if it can be stored. Without it, inspect shows the defaults."""
     if as_sent is None or len(as_sent.kept) + len(as_sent.spec_hash) > AS_SENT_BYTES_MAX:
         return None
     return as_sent if can_store(snapshot, "Service.as_sent") else None
@@ -241,13 +241,13 @@ def changed_service(
         # dependencies have changed.
         job_status=JobStatus(iteration=service.job_status.iteration + 1) if runs_again else service.job_status,
         runs=() if runs_again else service.runs,
-        cron=service.cron if keeps_schedule else CronStatus(forced=_runs_forced(service)),
+        cron=service.cron if keeps_schedule else CronStatus(forced=_last_force_update(service)),
     )
     revisions = (Create(revision_for(changed)),) if affects_tasks else ()
     return (Update(changed), *revisions, *scale_changes(snapshot, changed))
 
 
-def _runs_forced(service: Service) -> int:
+def _last_force_update(service: Service) -> int:
     """Return the `force_update` counter as of the last forced run. A job without a schedule ran immediately."""
     return service.cron.forced if service.spec.schedule is not None else service.spec.task_template.force_update
 
@@ -332,9 +332,9 @@ def _nodes_to_run_on(snapshot: Snapshot, service: Service) -> list[Node]:
     return [
         node
         for node in snapshot.nodes()
-        if is_eligible(node, constraints) and (node.id in occupied or (_takes_tasks(node) and supports(node)))
+        if is_eligible(node, constraints) and (node.id in occupied or (_accepts_new_tasks(node) and supports(node)))
     ]
 
 
-def _takes_tasks(node: Node) -> bool:
+def _accepts_new_tasks(node: Node) -> bool:
     return node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY

@@ -58,12 +58,12 @@ def apply_payloads(
         relabelled = with_labels(stored, {**spec.labels, **_persistent_labels(stored)})
         relabel = (Update(relabelled),) if relabelled != stored else ()
         is_same_kind = stored.spec.template_driver == spec.template_driver
-        is_own = is_same_kind and stored.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
+        is_same_owner = is_same_kind and stored.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
         if is_same_kind and stored.spec.data == spec.data:
             steps += [PayloadStep(stored, "updated", relabel)] if relabel else []
-        elif is_own and policy.keeps(spec):
+        elif is_same_owner and policy.keeps(spec):
             steps.append(PayloadStep(stored, "kept", relabel))
-        elif is_own and policy.rotates(spec):
+        elif is_same_owner and policy.rotates(spec):
             steps.append(_rotation(relabelled, spec.data, new_id))
         else:
             refused.append(spec)

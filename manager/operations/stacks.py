@@ -114,7 +114,7 @@ def apply_stack(
         network_names = _names_of(networks)
         obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() not in network_names]
         _add_network_steps(drop_networks(view, obsolete), changes, outcome)
-    changes += _finish(view, name, tuple(specs), tuple(networks), steps)
+    changes += _record_and_prune(view, name, tuple(specs), tuple(networks), steps)
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
 
 
@@ -145,7 +145,7 @@ def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDeci
     added = _names_of(stack.networks) - _names_of(stack.previous_networks)
     obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() in added]
     _add_network_steps(drop_networks(view, obsolete), changes, outcome)
-    changes += _finish(view, name, stack.previous, stack.previous_networks, steps)
+    changes += _record_and_prune(view, name, stack.previous, stack.previous_networks, steps)
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was rolled back"), tuple(outcome)
 
 
@@ -219,14 +219,14 @@ def _plan_deploy(
         changes += removed
         view = view.with_changes(removed, version=snapshot.version + 1)
         outcome.append(StackChange(service.id, service.spec.name, "removed"))
-    for item in payloads:
-        changes += item.changes
-        view = view.with_changes(item.changes, version=snapshot.version + 1)
-        kind = kind_of_payload(item.payload.spec)
-        outcome.append(StackChange(item.payload.id, base_name(item.payload), item.action, kind))
+    for payload_step in payloads:
+        changes += payload_step.changes
+        view = view.with_changes(payload_step.changes, version=snapshot.version + 1)
+        kind = kind_of_payload(payload_step.payload.spec)
+        outcome.append(StackChange(payload_step.payload.id, base_name(payload_step.payload), payload_step.action, kind))
     steps = apply_networks(view, name, networks, new_id=new_id)
     _add_network_steps(steps, changes, outcome)
-    view = view.with_changes([change for item in steps for change in item.changes], version=snapshot.version + 1)
+    view = view.with_changes([change for s in steps for change in s.changes], version=snapshot.version + 1)
     view, proxy_network = prepare_proxy_network(view, specs)
     changes += proxy_network
     keeps_proxy = has_routes_after(view, specs)
@@ -311,7 +311,7 @@ def _with_force_update(spec: ServiceSpec, force_update: int) -> ServiceSpec:
     return replace(spec, task_template=replace(spec.task_template, force_update=force_update))
 
 
-def _finish(
+def _record_and_prune(
     view: Snapshot,
     name: str,
     specs: tuple[ServiceSpec, ...],

@@ -123,8 +123,8 @@ def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, m
             remedy="More replicas do not lower this service's memory. Look for a leak, or raise or remove the target: "
             f"`pyswarm service update --autoscale memory=SIZE {spec.name}`.",
         )
-    stepped = replace(history, memory_bytes_per_replica=per_task, futile_memory_steps=futile)
-    return Need(replicas, arithmetic, history=stepped)
+    new_history = replace(history, memory_bytes_per_replica=per_task, futile_memory_steps=futile)
+    return Need(replicas, arithmetic, history=new_history)
 
 
 def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
@@ -142,8 +142,8 @@ def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *,
     arithmetic = f"CPU pressure {total / len(pressures):.0%}, target {autoscale.cpu_pressure_percent:g}%"
     if may_step and total / count > target * (1 + TOLERANCE):
         nano_cpus = round(load.cpu_cores * NANO_CPUS_PER_CPU)
-        stepped = replace(history, pressure_replicas=current, pressure_nano_cpus=nano_cpus)
-        return Need(current + 1, arithmetic, history=stepped)
+        new_history = replace(history, pressure_replicas=current, pressure_nano_cpus=nano_cpus)
+        return Need(current + 1, arithmetic, history=new_history)
     if (total + target * load.unmeasured) / count >= target * (1 - TOLERANCE):
         return Need(current, arithmetic)
     # Pressure is not proportional to the load, so it cannot say how many replicas are enough.
@@ -170,17 +170,17 @@ def without_outdated(history: StepHistory, spec: ServiceSpec, load: ServiceLoad)
     return history
 
 
-def _replicas_for(shares: float, load: ServiceLoad) -> int:
-    """Return the replicas for a total usage of `shares` times the target.
+def _replicas_for(exact_replicas: float, load: ServiceLoad) -> int:
+    """Round `exact_replicas`, the total usage divided by the target per replica, to a replica count.
 
-    An unmeasured replica counts as idle to scale up, and as on target to scale down.
+    An unmeasured replica counts as idle when scaling up, and as on target when scaling down.
     """
     # Rounded, because 2.1 / 0.35 is a little more than 6 in binary.
-    shares = round(shares, 6)
-    if shares > round(load.replicas * (1 + TOLERANCE), 6):
-        return math.ceil(shares)
-    if shares + load.unmeasured < round(load.replicas * (1 - TOLERANCE), 6):
-        return max(1, math.ceil(shares) + load.unmeasured)
+    exact_replicas = round(exact_replicas, 6)
+    if exact_replicas > round(load.replicas * (1 + TOLERANCE), 6):
+        return math.ceil(exact_replicas)
+    if exact_replicas + load.unmeasured < round(load.replicas * (1 - TOLERANCE), 6):
+        return max(1, math.ceil(exact_replicas) + load.unmeasured)
     return load.replicas
 
 

@@ -32,7 +32,7 @@ from pyswarm.proto.model.states import Availability, JobState, NodeState, Restar
 
 
 class _TaskRequest(Struct, frozen=True):
-    """A slot's request for a task. `not_before` is a Unix time, or None if the slot has given up because of `why`."""
+    """A slot's request for a task. `not_before` is the earliest start time, or None if there will be no retry."""
 
     not_before: float | None
     why: str
@@ -70,10 +70,10 @@ def plan_run(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], *,
     for key in due[: _free_concurrency(snapshot, service, slots)]:
         attempt = next_attempt(slots[key].tasks) if key in slots else 0
         changes.append(Create(_new_task(service, key, new_id(), requests[key].why, now, attempt)))
-    still_open = [requests.get(key) for key in _open_slots(snapshot, service, slots)]
-    if not slots and not still_open and _is_unsupported(snapshot, service):
-        still_open.append(_TaskRequest(not_before=None, why="no node has the platform and features that the job needs"))
-    status = _status(service, still_open, now)
+    incomplete = [requests.get(key) for key in _open_slots(snapshot, service, slots)]
+    if not slots and not incomplete and _is_unsupported(snapshot, service):
+        incomplete.append(_TaskRequest(not_before=None, why="no node has the platform and features that the job needs"))
+    status = _status(service, incomplete, now)
     why = f"job {service.spec.name}, run {status.iteration}: {_summary(slots, requests)}"
     return RunPlan(tuple(changes), status, min(recheck_times, default=None), why)
 
@@ -201,15 +201,15 @@ def _new_task(service: Service, key: SlotKey, id: str, why: str, now: float, att
     )
 
 
-def _status(service: Service, still_open: Sequence[_TaskRequest | None], now: float) -> JobStatus:
-    """Return the run's status. `still_open` has the request of each incomplete slot, None while the slot is busy."""
+def _status(service: Service, incomplete: Sequence[_TaskRequest | None], now: float) -> JobStatus:
+    """Return the run's status. `incomplete` has the request of each incomplete slot, None while the slot is busy."""
     status = service.job_status
     started = status.started_at or now
-    given_up = [request for request in still_open if request is not None and request.not_before is None]
-    if len(given_up) < len(still_open):
+    abandoned = [request for request in incomplete if request is not None and request.not_before is None]
+    if len(abandoned) < len(incomplete):
         return replace(status, state=JobState.RUNNING, started_at=started, ended_at=0.0, message="")
-    state = JobState.FAILED if given_up else JobState.COMPLETE
-    message = given_up[0].why if given_up else "job complete"
+    state = JobState.FAILED if abandoned else JobState.COMPLETE
+    message = abandoned[0].why if abandoned else "job complete"
     if (status.state, status.message) == (state, message):
         return status
     return replace(status, state=state, started_at=started, ended_at=now, message=message)

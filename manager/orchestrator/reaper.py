@@ -119,8 +119,8 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
     filled = {slot_key(service, task) for task in tasks if task.is_live}
     for key, members in dead.items():
         members.sort(key=age_key, reverse=True)
-        # Keep the last task of a slot that was given up: it records that the slot needs no new task.
-        # The backoff after a failure that the node caused is computed from that task.
+        # An empty slot keeps its last task, which records that the restart policy allows no further attempt. The last
+        # task is also kept if its node caused the failure, because the backoff is computed from it.
         expired = members[keep if key in filled and not is_node_fault(members[0]) else max(keep, 1) :]
         if expired and attempts > 0:
             # Tasks that do not count as restart attempts must not push those that do out of the history.

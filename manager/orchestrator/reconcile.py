@@ -183,8 +183,8 @@ class _Pass:
 
     def _evict_from_ineligible_nodes(self) -> None:
         for slot in self._slots().values():
-            # A move gives the slot another task first.
-            reasons = {t.id: why for t in slot.live if (why := self._reason_to_leave(t)) and not self._is_moved(t)}
+            # Skip tasks that are being moved: their replacement starts first.
+            reasons = {t.id: why for t in slot.live if (why := self._reason_to_leave(t)) and not self._is_moving(t)}
             if not reasons:
                 continue
             for task in slot.live:
@@ -206,7 +206,7 @@ class _Pass:
                 self.eviction_reasons[key] = why
         return why
 
-    def _is_moved(self, task: Task) -> bool:
+    def _is_moving(self, task: Task) -> bool:
         if self.has_cluster_volumes:
             return self._waits_for_volume_move(task)
         # A task that is tied to its data cannot be replaced elsewhere, so it leaves only when it must.
@@ -279,10 +279,10 @@ class _Pass:
         if node is None or not self._is_eligible(node):
             return False
         # An update that no node supports must stall at its first slot, and not remove the tasks of all nodes.
-        return self._supports(node) or any(map(self._stays_placed, slot.live)) or self._supports.has_no_node
+        return self._supports(node) or any(map(self._is_up_to_date, slot.live)) or self._supports.has_no_node
 
-    def _stays_placed(self, task: Task) -> bool:
-        """Whether a task is on its node already and runs what the service asks for, perhaps under emulation."""
+    def _is_up_to_date(self, task: Task) -> bool:
+        """Whether a task is assigned to its node and matches the service's spec, apart from placement."""
         revision = self.snapshot.revision_of(task)
         is_placed = task.state >= TaskState.ASSIGNED
         return is_placed and revision is not None and differs_only_in_placement(revision, self.service)
@@ -326,13 +326,13 @@ class _Pass:
                     self._set_desired_state(task, TaskState.REMOVE, why)
         for node in self.snapshot.nodes():
             slot_or_none = slots.get(node.id)
-            start_after = self.now if slot_or_none is None else self._may_start_again(slot_or_none)
+            start_after = self.now if slot_or_none is None else self._next_start_time(slot_or_none)
             can_start = node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY
             if start_after is not None and can_start and self._is_eligible(node) and self._supports(node):
                 self._create(0, node.id, start_after, f"one task per node (index {node.version})")
                 self.reasons.append("one task per node")
 
-    def _may_start_again(self, slot: Slot) -> float | None:
+    def _next_start_time(self, slot: Slot) -> float | None:
         """Return when the empty slot of a node that is back may be filled; None if it is filled or given up.
 
         A task that was shut down because its node was lost may have ended by itself meanwhile, so a slot without a live

@@ -157,13 +157,11 @@ def _slot(service: Service | None, task: Task) -> SlotKey:
 
 
 def _slot_of(change: Change, service: Service | None, then: Snapshot) -> SlotKey | None:
-    """Return the slot of a task's change; None for any other change."""
     task = _task_of(change, then)
     return None if task is None else _slot(service, task)
 
 
 def _task_of(change: Change, then: Snapshot) -> Task | None:
-    """Return the changed task; None for a change of any other object."""
     if isinstance(change, Create | Update):
         return change.object if isinstance(change.object, Task) else None
     return then.task(change.id) if change.kind == "task" else None

@@ -48,12 +48,14 @@ def decide_scaling(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey,
         if surplus and has_cluster_mount(service.spec.task_template):
             return ScalingStep(remove=tuple(slots.values())[desired:])  # so that users can predict which volumes stay
         return ScalingStep(remove=tuple(slots_to_remove(slots, surplus)) if surplus else ())
-    too_high = [slot for slot in slots.values() if int(slot.key) > desired][::-1]
-    if not too_high or (surplus and mode is StableSlots.PARALLEL):
-        return ScalingStep(remove=tuple(too_high[:surplus]))
+    out_of_range = [slot for slot in slots.values() if int(slot.key) > desired][::-1]
+    if not out_of_range or (surplus and mode is StableSlots.PARALLEL):
+        return ScalingStep(remove=tuple(out_of_range[:surplus]))
     if stopping := slot_being_removed(snapshot, snapshot.tasks_of_service(service.id), slots):
-        return ScalingStep(wait=f"slot {too_high[0].key} is removed when slot {stopping} has stopped", awaited=stopping)
-    return ScalingStep(remove=(too_high[0],)) if surplus else _close_gap(slots, too_high)
+        return ScalingStep(
+            wait=f"slot {out_of_range[0].key} is removed when slot {stopping} has stopped", awaited=stopping
+        )
+    return ScalingStep(remove=(out_of_range[0],)) if surplus else _close_gap(slots, out_of_range)
 
 
 def slot_being_removed(snapshot: Snapshot, tasks: Iterable[Task], slots: Mapping[SlotKey, Slot]) -> int:
@@ -68,17 +70,17 @@ def _add_in_order(slots: Mapping[SlotKey, Slot], number: int) -> ScalingStep:
     return ScalingStep(wait=f"slot {number} starts when slot {number - 1} is ready", awaited=number - 1)
 
 
-def _close_gap(slots: Mapping[SlotKey, Slot], too_high: list[Slot]) -> ScalingStep:
+def _close_gap(slots: Mapping[SlotKey, Slot], out_of_range: list[Slot]) -> ScalingStep:
     """The count is right but the numbers have gaps, as when stable slots are first turned on.
 
     One slot with too high a number is removed at a time, which makes the next decision fill the lowest gap.
     """
-    if idle := [slot for slot in too_high if not slot.is_ready]:
+    if idle := [slot for slot in out_of_range if not slot.is_ready]:
         return ScalingStep(remove=(idle[0],))
     if unready := next((int(key) for key, slot in slots.items() if not _is_ready_or_done(slot)), 0):
-        wait = f"slot {too_high[0].key} is replaced by one with a lower number when slot {unready} is ready"
+        wait = f"slot {out_of_range[0].key} is replaced by one with a lower number when slot {unready} is ready"
         return ScalingStep(wait=wait, awaited=unready)
-    return ScalingStep(remove=(too_high[0],))
+    return ScalingStep(remove=(out_of_range[0],))
 
 
 def _is_ready_or_done(slot: Slot) -> bool:

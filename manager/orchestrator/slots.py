@@ -41,7 +41,7 @@ class Slot(Struct, frozen=True):
 
 
 def slot_of(key: SlotKey, tasks: tuple[Task, ...]) -> Slot:
-    """Return the slot that holds `tasks`, oldest first."""
+    """Return the slot that holds `tasks`, which must be sorted oldest first."""
     if len(tasks) == 1:
         # Fast path: nearly every slot has one task.
         is_live = tasks[0].is_live

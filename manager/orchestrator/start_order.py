@@ -91,7 +91,7 @@ def _check_dependency(snapshot: Snapshot, dependency: Dependency) -> _UnmetDepen
     slots = slots_of(other, snapshot.tasks_of_service(other.id)).values()
     if count and sum(_meets_condition(slot, dependency.condition) for slot in slots) >= count:
         return None
-    reason = next((reason for slot in slots if (reason := _given_up_reason(other, slot, dependency.condition))), "")
+    reason = next((reason for slot in slots if (reason := _no_restart_reason(other, slot, dependency.condition))), "")
     return _UnmetDependency(f"{name} was given up: {reason}", _restart_remedy(name)) if reason else _UnmetDependency()
 
 
@@ -124,7 +124,7 @@ def _has_reached(task: Task, condition: StartCondition) -> bool:
     return minimum <= task.state <= TaskState.COMPLETE
 
 
-def _given_up_reason(service: Service, slot: Slot, condition: StartCondition) -> str:
+def _no_restart_reason(service: Service, slot: Slot, condition: StartCondition) -> str:
     """Return why a slot that does not meet the condition gets no further task; "" while it may get one."""
     last = slot.newest
     if slot.live or not last.state.is_terminal or _meets_condition(slot, condition):

@@ -23,7 +23,7 @@ _RUNNING: Final = TaskState.RUNNING
 
 def is_steady(snapshot: Snapshot, service: Service) -> bool:
     """Whether every slot has exactly one wanted task, which is current, has not ended and may stay where it is."""
-    if service.spec.mode.replicated is None or _has_other_decisions(service):
+    if service.spec.mode.replicated is None or _needs_full_reconcile(service):
         return False
     tasks = snapshot.tasks_of_service(service.id)
     wanted = [task for task in tasks if task.is_wanted]
@@ -72,7 +72,7 @@ def _keeps_tasks(node: Node | None, constraints: Sequence[str]) -> bool:
     return node is not None and not node.status.conditions and is_eligible(node, constraints)
 
 
-def _has_other_decisions(service: Service) -> bool:
+def _needs_full_reconcile(service: Service) -> bool:
     """Whether something may have to be decided even though every slot has its task."""
     spec = service.spec
     return (

@@ -26,7 +26,7 @@ UNUSED_RECORDS_MAX: Final = 5_000
 """How many records of unmounted volumes to keep. Managers do not learn when a node deletes a volume."""
 
 
-class _Mounter(NamedTuple):
+class _ServiceMount(NamedTuple):
     service: Service
     use: VolumeUse
 
@@ -100,11 +100,11 @@ def record_owners(snapshot: Snapshot, services: Iterable[Service]) -> Plan:
             # Scoped users can use only volume names that contain an underscore, so others need no record.
             if "_" in use.prefix and not _is_already_owned(snapshot, snapshot.find(VolumeOwner, use.name), service):
                 touched[use.name].add(service.id)
-    mounters = _Mounters(snapshot)
+    mounts = _MountIndex(snapshot)
     changes: list[Change] = []
     for name, service_ids in sorted(touched.items()):
         old = snapshot.find(VolumeOwner, name)
-        new = _updated_owner(name, old, mounters.of(name, {*service_ids, old.service_id if old else ""}))
+        new = _updated_owner(name, old, mounts.of(name, {*service_ids, old.service_id if old else ""}))
         if new is not None and new != old:
             changes.append(Create(new) if old is None else Update(new))
     count, created = snapshot.count("owner"), sum(isinstance(change, Create) for change in changes)
@@ -120,29 +120,29 @@ def _is_already_owned(snapshot: Snapshot, record: VolumeOwner | None, service: S
     return snapshot.service(record.service_id) is not None
 
 
-class _Mounters:
+class _MountIndex:
     """Reads each service's mounts once."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
-        self._by_service: dict[str, dict[str, list[_Mounter]]] = {}
+        self._by_service: dict[str, dict[str, list[_ServiceMount]]] = {}
 
-    def of(self, name: str, service_ids: set[str]) -> list[_Mounter]:
+    def of(self, name: str, service_ids: set[str]) -> list[_ServiceMount]:
         """Return the current mounts of a volume, oldest service first. The index lacks names that are Go templates."""
         ids = service_ids | {obj.service_id for obj in self._snapshot.found_by(Revision, "volume", name)}
         services = sorted(filter(None, map(self._snapshot.service, ids)), key=lambda obj: (obj.created_at, obj.id))
-        return [mounter for service in services for mounter in self._of_service(service).get(name, ())]
+        return [mount for service in services for mount in self._of_service(service).get(name, ())]
 
-    def _of_service(self, service: Service) -> dict[str, list[_Mounter]]:
+    def _of_service(self, service: Service) -> dict[str, list[_ServiceMount]]:
         if service.id not in self._by_service:
             by_name = self._by_service[service.id] = {}
             for use in volumes_used(service.spec):
-                by_name.setdefault(use.name, []).append(_Mounter(service, use))
+                by_name.setdefault(use.name, []).append(_ServiceMount(service, use))
         return self._by_service[service.id]
 
 
-def _updated_owner(name: str, record: VolumeOwner | None, mounters: Sequence[_Mounter]) -> VolumeOwner | None:
-    writers = [m for m in mounters if not m.use.read_only]
+def _updated_owner(name: str, record: VolumeOwner | None, mounts: Sequence[_ServiceMount]) -> VolumeOwner | None:
+    writers = [m for m in mounts if not m.use.read_only]
     if record is None:
         if not writers:
             return None
@@ -150,17 +150,19 @@ def _updated_owner(name: str, record: VolumeOwner | None, mounters: Sequence[_Mo
     is_abandoned = not any(m.service.stack == record.stack for m in writers)
     if is_abandoned and (successors := [m.service for m in writers if _inherits(m, record)]):
         record = replace(record, stack=successors[0].stack, guests=())
-    own = [m for m in writers if m.service.stack == record.stack]
-    others = {m.service.spec.name for m in mounters if m.service.stack != record.stack}
-    guests = others if any(m.has_full_access for m in own) else others.intersection(record.guests)
-    return replace(record, service_id=own[0].service.id if own else "", guests=tuple(sorted(guests)[:GUESTS_MAX]))
+    owner_mounts = [m for m in writers if m.service.stack == record.stack]
+    others = {m.service.spec.name for m in mounts if m.service.stack != record.stack}
+    guests = others if any(m.has_full_access for m in owner_mounts) else others.intersection(record.guests)
+    return replace(
+        record, service_id=owner_mounts[0].service.id if owner_mounts else "", guests=tuple(sorted(guests)[:GUESTS_MAX])
+    )
 
 
-def _inherits(mounter: _Mounter, record: VolumeOwner) -> bool:
+def _inherits(mount: _ServiceMount, record: VolumeOwner) -> bool:
     """A volume follows its service to another stack, or is handed to the stack that it is named after."""
-    stack = mounter.service.stack
+    stack = mount.service.stack
     is_named_after = bool(stack) and record.id.startswith(f"{stack}_")
-    return mounter.service.id == record.service_id or (is_named_after and mounter.has_full_access)
+    return mount.service.id == record.service_id or (is_named_after and mount.has_full_access)
 
 
 def _prune_unused(snapshot: Snapshot) -> Iterator[Delete]:

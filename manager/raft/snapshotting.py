@@ -65,7 +65,7 @@ class Snapshotting:
         self.job.restored = state.header
         self._installing: asyncio.Future[None] | None = None
         self._retry_index = 0
-        self._requested_beyond = -1
+        self._requested_at_index = -1
         self._guard: Guard
         self._core: Core
 
@@ -82,12 +82,12 @@ class Snapshotting:
 
     def request(self) -> None:
         """Take a snapshot as soon as there is a new applied entry."""
-        self._requested_beyond = self.applied_index
+        self._requested_at_index = self.applied_index
 
     def replace(self, error: Exception) -> None:
         """Take another snapshot because the newest is unreadable, and a restart from it would fail."""
         header = self._state.header
-        if header is not None and header.index > self._requested_beyond:
+        if header is not None and header.index > self._requested_at_index:
             log.error("failed to read raft snapshot; writing a new one", index=header.index, reason=str(error))
             self.request()
 
@@ -102,10 +102,10 @@ class Snapshotting:
                 self.job.hurry()
             return
         applied = self.applied_index
-        is_long = applied - header.index >= self._settings.snapshot_entries
-        is_large = grown_by >= self._settings.snapshot_bytes
-        is_requested = header.index <= self._requested_beyond
-        if (is_long or is_large or is_requested) and applied >= max(header.index + 1, self._retry_index):
+        has_many_entries = applied - header.index >= self._settings.snapshot_entries
+        has_many_bytes = grown_by >= self._settings.snapshot_bytes
+        is_requested = header.index <= self._requested_at_index
+        if (has_many_entries or has_many_bytes or is_requested) and applied >= max(header.index + 1, self._retry_index):
             # A failed attempt is repeated after some more entries, not at every tick.
             self._retry_index = applied + max(1, self._settings.snapshot_entries // 10)
             self._core.forceLogCompaction()

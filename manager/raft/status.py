@@ -82,7 +82,7 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
 class GroupStatus(Struct, frozen=True, kw_only=True):
     quorum: Quorum
     leader: Member | None
-    """The leader that holds the quorum."""
+    """The leader, if it has a quorum."""
     term: int
     """The highest term that any member reported."""
     voters: int

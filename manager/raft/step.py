@@ -86,7 +86,6 @@ class EngineStep:
         self._next: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._due_at = inf
-        """When the timer is due to fire."""
         self._round_to_confirm = 0
         """The heartbeat round begun after a stall, during which another leader may have been elected."""
         self._commit_timer: asyncio.TimerHandle | None = None
@@ -315,7 +314,6 @@ class EngineStep:
         return NotLeader(leader=leader.node_id if leader is not None else "")
 
     def fail_pending(self, error: SwarmError) -> None:
-        """Fail all pending proposals and reads."""
         self.proposals.leadership_lost("")
         self.reads.refuse(error)
 

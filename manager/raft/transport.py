@@ -61,7 +61,6 @@ ACCEPT_RETRY_SECONDS = 0.5
 """Pause after accept() fails, which usually means that file descriptors are exhausted."""
 
 LISTEN_BACKLOG = 100
-"""Connections that the kernel keeps until they are accepted."""
 
 REDIAL = Backoff(first_seconds=0.05, cap_seconds=0.5)
 
@@ -295,7 +294,7 @@ class TlsTransport:
         if peer is not None:
             peer.stop()
 
-    # -- what the links use
+    # -- called by the connections
 
     async def _accept(self, listener: socket.socket, group: asyncio.TaskGroup) -> None:
         loop = asyncio.get_running_loop()

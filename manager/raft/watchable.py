@@ -34,7 +34,7 @@ class Watchable(Generic[T]):
         return True
 
     def close(self) -> None:
-        """End every watch."""
+        """End all `watch` iterators."""
         self._is_closed = True
         self._wake()
 

@@ -1,7 +1,7 @@
 """A token bucket that bounds the share of a core that a manager spends on relaying (pure).
 
-Raft's heartbeats and all API calls run on the same event loop. Tokens are estimated CPU seconds. A sender pays first
-and then waits until the debt is repaid, so senders take turns.
+Raft's heartbeats and all API calls run on the same event loop. Tokens are estimated CPU seconds. A sender takes its
+tokens at once, and then waits while the balance is negative, so senders take turns.
 """
 
 from typing import Final
@@ -27,7 +27,7 @@ class RelayBudget:
         self._small = _Bucket()
 
     def charge(self, size_bytes: int, *, now: float, is_leader: bool) -> float:
-        """Pay for one message, and return how many seconds it must wait. `now` is monotonic."""
+        """Take the tokens for one message, and return how many seconds it must wait. `now` is monotonic."""
         share = LEADER_SHARE if is_leader else FOLLOWER_SHARE
         cost = MESSAGE_SECONDS + size_bytes * BYTE_SECONDS
         wait_seconds = self._all.take(cost, now=now, rate=share)

@@ -22,7 +22,7 @@ MANAGED_REMEDY: Final = (
     "Change the proxy with `pyswarm proxy update`. It is removed with the last route: see `pyswarm route ls`."
 )
 
-_LABELLED: Final = (Service, Secret, Config)
+_MANAGED_TYPES: Final = (Service, Secret, Config)
 
 
 def is_managed(spec: ServiceSpec | SecretSpec | ConfigSpec) -> bool:
@@ -49,10 +49,10 @@ def check_callers_changes(snapshot: Snapshot, changes: Iterable[Change]) -> None
     """
     has_managed_objects = bool(snapshot.count("proxy"))
     for change in changes:
-        if isinstance(change, (Delete, Expect)) or not isinstance(new := change.object, _LABELLED):
+        if isinstance(change, (Delete, Expect)) or not isinstance(new := change.object, _MANAGED_TYPES):
             continue
         old = snapshot.get(KIND_OF[type(new)].name, new.id) if has_managed_objects else None
-        if isinstance(old, _LABELLED) and is_managed(old.spec):
+        if isinstance(old, _MANAGED_TYPES) and is_managed(old.spec):
             if not (isinstance(old, Service) and isinstance(new, Service) and _only_restarts(old.spec, new.spec)):
                 check_unmanaged(old)
         elif is_managed(new.spec):

@@ -113,9 +113,9 @@ def _certificates(
             secret_id = record.secret_id if record is not None and record.secret_id else served_ids.get(host, "")
             if (secret := snapshot.secret(secret_id)) is not None:
                 yield host, secret
-        elif (own := newest_secret(snapshot, name)) is not None:
+        elif (user_secret := newest_secret(snapshot, name)) is not None:
             try:
-                bundle = inspect_pem(own.spec.data)
+                bundle = inspect_pem(user_secret.spec.data)
             except InvalidArgument:
                 continue  # `route ls` and `why` report it
             yield host, payloads.secret("copy", bundle.pem)

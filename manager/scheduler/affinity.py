@@ -33,8 +33,8 @@ class RevisionAffinityFilter:
         affinities = [parse_affinity(text) for text in revision.task_template.placement.affinities]
         self._rules = [_Rule(affinity, table.selector.select(affinity, snapshot), table) for affinity in affinities]
         self._service_id = revision.service_id
-        self._refused_nodes = refused.get("", ())
-        self._refused_values = [(key, values) for key, values in refused.items() if key]
+        self._forbidden_nodes = refused.get("", ())
+        self._forbidden_values = [(key, values) for key, values in refused.items() if key]
 
     def admits(self, info: NodeInfo) -> bool:
         return self.meets_affinities(info) and not self.mount_refusal(info)
@@ -44,9 +44,9 @@ class RevisionAffinityFilter:
         return "" if self.exclusive is None else self.exclusive.refusal(info)
 
     def meets_affinities(self, info: NodeInfo) -> bool:
-        if info.node.id in self._refused_nodes:
+        if info.node.id in self._forbidden_nodes:
             return False
-        if any(label_value(info.node, key) in values for key, values in self._refused_values):
+        if any(label_value(info.node, key) in values for key, values in self._forbidden_values):
             return False
         return all(rule.admits(info, self._service_id) for rule in self._rules)
 
@@ -59,7 +59,6 @@ class RevisionAffinityFilter:
         return min(candidates, key=len, default=None)
 
     def record_placement(self, info: NodeInfo) -> None:
-        """Record that a task of the revision was placed on the node."""
         for rule in self._rules:
             rule.record_placement(info, self._service_id)
 

@@ -30,7 +30,7 @@ def place_packed(
     """Return the placement of each task, and book each decision in the table."""
     placement, reserved = revision.task_template.placement, reservations_of(revision.task_template)
     heap = table.packed(
-        (placement.constraints, placement.platforms, table.need_of(revision), reserved),
+        (placement.constraints, placement.platforms, table.requirements_of(revision), reserved),
         lambda info: passes_fixed_filters(info, revision),
     )
     failing = set(table.failing_nodes(revision.id, now))

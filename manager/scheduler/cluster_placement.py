@@ -107,7 +107,7 @@ class ClusterPlacement:
         if first.node_id:
             yield self._writer_wait(task, volumes)
             if wait := self._node_wait(first) or self._split_wait(task, volumes):
-                yield _operation_wait(self._snapshot, first, only_holding=False) or wait
+                yield _operation_wait(self._snapshot, first, only_blocking=False) or wait
         yield from (self._creation_wait(volume) for volume in volumes if not is_created(volume))
 
     def _writer_wait(self, task: Task, volumes: Sequence[ManagedVolume]) -> VolumeWait | None:
@@ -201,7 +201,7 @@ def _state_wait(snapshot: Snapshot, volume: ManagedVolume) -> VolumeWait | None:
     """Return why no task at all may start with the volume."""
     name, cluster = volume.name, cluster_of(volume)
     prefix, node = f"waits for cluster volume {name}", snapshot.node(volume.node_id)
-    if wait := _operation_wait(snapshot, volume, only_holding=is_healthy(snapshot, volume)):
+    if wait := _operation_wait(snapshot, volume, only_blocking=is_healthy(snapshot, volume)):
         return wait
     if cluster.is_removing:
         return VolumeWait(f"{prefix}, which is being removed", "Remove the mount, or create the volume again.")
@@ -231,15 +231,15 @@ def _state_wait(snapshot: Snapshot, volume: ManagedVolume) -> VolumeWait | None:
     return None
 
 
-def _operation_wait(snapshot: Snapshot, volume: ManagedVolume, *, only_holding: bool) -> VolumeWait | None:
+def _operation_wait(snapshot: Snapshot, volume: ManagedVolume, *, only_blocking: bool) -> VolumeWait | None:
     """Return the wait for a volume operation, if any.
 
-    With `only_holding`, only operations that hold back tasks count. Otherwise so does an operation that is still
+    With `only_blocking`, only operations that hold back tasks count. Otherwise so does an operation that is still
     preparing the copy that the task will use.
     """
     for operation in snapshot.found_by(VolumeOperation, "volume", volume.name):
         is_replacing = operation.kind in (OperationKind.MOVE, OperationKind.RESTORE, OperationKind.FAILOVER)
-        if operation.holds_tasks or (is_replacing and not only_holding):
+        if operation.holds_tasks or (is_replacing and not only_blocking):
             return VolumeWait(
                 hold_of(snapshot, operation, volume.name).wait_reason,
                 f"It starts when that has ended. Follow it with `pyswarm volume history {volume.name}`.",

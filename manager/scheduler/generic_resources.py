@@ -43,8 +43,8 @@ class GenericResourcePool:
     def are_free(self, units: Collection[GenericResource]) -> bool:
         """Whether exactly these units exist and are free."""
         counts = Counter({unit.kind: unit.count for unit in units if not unit.name})
-        are_named = all(unit.name in self._named.get(unit.kind, ()) for unit in units if unit.name)
-        return are_named and all(self._counted[kind] >= count for kind, count in counts.items())
+        are_names_free = all(unit.name in self._named.get(unit.kind, ()) for unit in units if unit.name)
+        return are_names_free and all(self._counted[kind] >= count for kind, count in counts.items())
 
     def take(self, units: Iterable[GenericResource]) -> None:
         for unit in units:

@@ -59,7 +59,8 @@ def place_fast_path(task: Task, revision: Revision, table: NodeTable) -> str:
         or not table.is_untried(revision)
     ):
         return ""
-    pool = table.cached_pool(((), platforms, table.need_of(revision))) or _pool(1, revision, table, None, "")[0]
+    key = ((), platforms, table.requirements_of(revision))
+    pool = table.cached_pool(key) or _pool(1, revision, table, None, "")[0]
     info = pool.emptiest()
     if info is None or not has_capacity(info, revision, None):
         return ""
@@ -80,16 +81,16 @@ def place_least_loaded(
     """Place the tasks, book each placement in the table, and return the result for each task."""
     service_id = revision.service_id
     candidates = _candidate_nodes(revision, table, affinity_filter)
-    has_few = candidates is not None and len(candidates) <= LINEAR_SCAN_NODES_MAX
+    use_scan = candidates is not None and len(candidates) <= LINEAR_SCAN_NODES_MAX
     node_count = len(table.nodes_of_service.get(service_id, ()))
-    is_wide = not has_few and node_count >= (OWN_POOL_NODES_MIN if own_pool_nodes is None else own_pool_nodes)
+    is_large = not use_scan and node_count >= (OWN_POOL_NODES_MIN if own_pool_nodes is None else own_pool_nodes)
     pool, unchecked = (
-        (None, ()) if has_few else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
+        (None, ()) if use_scan else _pool(len(tasks), revision, table, candidates, service_id if is_large else "")
     )
-    if candidates is not None and has_few:
+    if candidates is not None and use_scan:
         distinct_ids = set(candidates)
     else:
-        distinct_ids = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
+        distinct_ids = set(table.failing_nodes(revision.id, now)) if is_large else table.distinct_nodes(revision, now)
     ranks = rank_distinct_nodes(distinct_ids, revision, table, now) if distinct_ids else []
     skipped: list[int] = []
     placed: list[PlacementResult] = []
@@ -103,7 +104,7 @@ def place_least_loaded(
         if affinity_filter is not None:
             affinity_filter.record_placement(info)
         placed.append((task, info.node.id, ""))
-        if number + 1 < len(tasks) and (not is_wide or info.node.id in distinct_ids):
+        if number + 1 < len(tasks) and (not is_large or info.node.id in distinct_ids):
             distinct_ids.add(info.node.id)
             heapq.heappush(ranks, info.rank(service_id, revision.id, now))
             if (
@@ -141,7 +142,7 @@ def best_node(
 ) -> NodeInfo | None:
     """Return the best node with capacity, or None. Nodes of the pool that cannot take the task are added to `skipped`.
 
-    `unchecked` are constraints that the pool's nodes were not filtered by.
+    `unchecked` holds the constraints that the pool has not applied, so they are checked here.
     """
     while pool is not None and (emptiest := pool.emptiest()) is not None:
         if (
@@ -177,7 +178,7 @@ def _pool(
 ) -> tuple[Pool, tuple[str, ...]]:
     """Return the pool of nodes to choose from, and the constraints that must still be checked."""
     placement = revision.task_template.placement
-    key = (placement.constraints, placement.platforms, table.need_of(revision))
+    key = (placement.constraints, placement.platforms, table.requirements_of(revision))
     if (
         placement.constraints
         and task_count <= SHARED_POOL_TASKS_MAX

@@ -70,7 +70,6 @@ class NodeTable:
         """Ids of the nodes with a condition that keeps tasks away."""
         self._tolerated: dict[object, Severity] = {}
         self.anti_affinities = AntiAffinityIndex()
-        """The anti-affinities of the tasks on all nodes."""
         self.selector = ServiceSelector()
         self.addresses = AddressTable()
         self.writers = WriterTable()
@@ -99,7 +98,7 @@ class NodeTable:
             self._index = NodeIndex(info.node for info in self.infos.values())
         return self._index
 
-    def need_of(self, revision: Revision) -> Hashable:
+    def requirements_of(self, revision: Revision) -> Hashable:
         """Return what a revision's networks, privileges and features require of a node: part of every pool's key."""
         template = revision.task_template
         networks = template.networks and need_of(template.networks, self.encrypted)
@@ -117,7 +116,7 @@ class NodeTable:
     def tolerated(self, revision: Revision) -> Severity:
         """Return the severity of node conditions that a revision's tasks must tolerate."""
         placement = revision.task_template.placement
-        key = (placement.constraints, placement.platforms, self.need_of(revision))
+        key = (placement.constraints, placement.platforms, self.requirements_of(revision))
         severity = self._tolerated.get(key)
         if severity is None:
             node_ids = self.index.candidates(placement.constraints) if placement.constraints else None

@@ -114,7 +114,7 @@ def requirements_key(revision: Revision, table: NodeTable) -> object:
     """Return a key that is equal for revisions with the same placement requirements."""
     placement, reserved = revision.task_template.placement, reservations_of(revision.task_template)
     service_id = revision.service_id if placement.max_replicas else ""
-    need = table.need_of(revision)
+    need = table.requirements_of(revision)
     return placement.constraints, placement.platforms, reserved, revision.ports, service_id, need
 
 

@@ -33,7 +33,7 @@ class SpreadPlacer:
         placement = revision.task_template.placement
         self._preferences = placement.preferences
         self._branches = table.branches(
-            (placement.constraints, placement.platforms, table.need_of(revision), placement.preferences),
+            (placement.constraints, placement.platforms, table.requirements_of(revision), placement.preferences),
             lambda info: passes_fixed_filters(info, revision),
             self._branch_of,
         )

@@ -84,7 +84,7 @@ class VolumeLocations:
         records = {record.id: record for record in snapshot.found_by(VolumeHome, "volume", volume)}
         service_ids = {revision.service_id for revision in snapshot.found_by(Revision, "volume", volume)}
         service_ids |= {owner.id for id in records if (owner := snapshot.service_by_name(id.rpartition(".")[0]))}
-        owned: set[str] = set()
+        live_service_ids: set[str] = set()
         for service_id in sorted(service_ids):
             service = snapshot.service(service_id)
             for task in self._last_tasks(service_id).get(volume, ()):
@@ -98,12 +98,12 @@ class VolumeLocations:
                 evidence = _evidence_of(owner, volume, task.slot, was_written=is_written)
                 yield evidence, *self._current_node(volume, task.node_id, name, placed_at(task))
                 if owner is not None:
-                    owned.add(owner.id)
+                    live_service_ids.add(owner.id)
         for record in records.values():
             service_name, _, slot = record.id.rpartition(".")
             service = snapshot.service_by_name(service_name)
             evidence = _evidence_of(service, volume, int(slot))
-            if service is not None and service.id in owned:
+            if service is not None and service.id in live_service_ids:
                 evidence = min(evidence, Evidence.PAST_WRITER)  # this slot was scaled away
             yield evidence, *self._current_node(volume, record.node_id, record.hostname, record.updated_at)
         for relocated in relocated_volumes(snapshot, volume):

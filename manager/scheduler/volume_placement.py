@@ -163,8 +163,8 @@ def place_by_mounts(
     has_data = keeps_data(template) and not tasks[0].node_id
     last_tasks = last_tasks_by_slot(snapshot, revision.service_id, volumes_of(template)) if has_data else {}
     is_exclusive = affinity_filter is not None and affinity_filter.exclusive is not None
-    is_single = service is not None and follows_other_services(service.spec)
-    shared_claims = () if is_single else claims_of(mounts_of(template), slot_values(revision.service_name))
+    follows_others = service is not None and follows_other_services(service.spec)
+    shared_claims = () if follows_others else claims_of(mounts_of(template), slot_values(revision.service_name))
     shared_keys = {claim.key for claim in shared_claims}
     unplaced_slots: set[int | str] = set()
     host_data = None if service is None or tasks[0].node_id else HostDataLocations(snapshot, service.id, service.spec)
@@ -221,18 +221,18 @@ def destination_of(
 ) -> Destination:
     """Return where a slot's next task finds its data; `last` is the slot's task from `last_tasks_by_slot`."""
     snapshot, template = locations.snapshot, revision.task_template
-    is_follower = service is not None and follows_other_services(service.spec)
+    follows_others = service is not None and follows_other_services(service.spec)
     volumes = local_volumes(template, revision.service_name, slot)
     by_volume = own_volume_nodes(snapshot, template, revision.service_name, slot, last)
     if snapshot.count("volume"):
-        by_volume |= _relocated_volume_nodes(locations, revision, slot, by_volume, is_follower=is_follower)
+        by_volume |= _relocated_volume_nodes(locations, revision, slot, by_volume, follows_others=follows_others)
     own_nodes = {entry.node_id: entry for entry in reversed(by_volume.values())}
     if len(own_nodes) > 1:
         split = {volume: {entry.node_id: entry.name or entry.node_id} for volume, entry in by_volume.items()}
         return Destination(tuple(own_nodes[id] for id in sorted(own_nodes)), split=split)
     own = next(iter(own_nodes.values()), None)
     own_destination = Destination((own,) if own is not None else ())
-    if service is None or not is_follower:
+    if service is None or not follows_others:
         return own_destination
     is_job = service.spec.mode.is_job
     if own is not None and not is_job and any(volumes.values()):
@@ -294,16 +294,16 @@ def own_volume_nodes(
 
 
 def _relocated_volume_nodes(
-    locations: VolumeLocations, revision: Revision, slot: int, own: Mapping[str, VolumeNode], *, is_follower: bool
+    locations: VolumeLocations, revision: Revision, slot: int, own: Mapping[str, VolumeNode], *, follows_others: bool
 ) -> dict[str, VolumeNode]:
     """Return the volumes that are new to a slot, and whose only data a restore or a move has put on a node.
 
     Replicas that share a volume's name have one such volume on each node, so they are not sent to that node.
     """
     snapshot, template = locations.snapshot, revision.task_template
-    if is_follower and not own:
+    if follows_others and not own:
         return {}  # `destination_of` weighs all evidence
-    shared = () if is_follower else local_volumes(template, revision.service_name, slot + 1)
+    shared = () if follows_others else local_volumes(template, revision.service_name, slot + 1)
     relocated: dict[str, VolumeNode] = {}
     for volume in local_volumes(template, revision.service_name, slot):
         if volume not in own and volume not in shared and relocated_volumes(snapshot, volume):

@@ -129,12 +129,12 @@ class WriterTable:
         waiter = _as_writer(task, revision)
         predecessors = [self._writers[id] for id in self._index.get(("slot", waiter.slot_key))]
         # The user asked for start-first, or the orchestrator holds the task back while its image is pulled.
-        is_ordered = task.desired_state is TaskState.READY or any(not old.is_stopping for old in predecessors)
+        may_overlap = task.desired_state is TaskState.READY or any(not old.is_stopping for old in predecessors)
         for holder in chain(predecessors, map(self._writers.__getitem__, self._candidates(waiter, shared_keys))):
             is_node_lost = _cannot_report(snapshot, holder)
             reachable = tuple(own for own in waiter.claims if _may_share(own, waiter, holder, is_node_lost))
             claim = blocking_claim(waiter._replace(claims=reachable), holder)
-            if claim is not None and (claim.is_exclusive or not (is_ordered or is_node_lost)):
+            if claim is not None and (claim.is_exclusive or not (may_overlap or is_node_lost)):
                 return holder, claim
         return None
 

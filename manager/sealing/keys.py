@@ -19,7 +19,7 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
 from pyswarm.common.atomic_file import sync_directory
@@ -60,10 +60,10 @@ NO_KEK = Kek()
 
 
 class _StoredCertificates(Struct, frozen=True):
-    """`lay_open` means that the private key was once on this disk in plaintext, so encrypting it is not enough."""
+    """`lay_open` is set if the private key was ever on this disk in plaintext, so that it must be replaced."""
 
     certificates: Certificates
-    lay_open: bool = False
+    lay_open: bool = field(default=False, name="lay_open")
 
 
 class _KeyFile(Struct, frozen=True):
@@ -83,7 +83,7 @@ class _KeyFile(Struct, frozen=True):
 
 
 class _Keys(Struct, frozen=True):
-    """The decrypted content of a key file."""
+    """The decrypted content of a key file. `own` holds this manager's certificates."""
 
     kek: Kek
     data_keys: tuple[bytes, ...]

@@ -220,7 +220,7 @@ def _record_outcome(
 
 
 def _settled_sequences(record: WriterRecord, settled_below: int) -> Iterable[int]:
-    """Return the sequence numbers to evict. Scans the newly settled range or the stored numbers, whichever is less."""
+    """Return the sequence numbers to evict, by scanning the shorter of the settled range and the stored numbers."""
     if settled_below - record.settled_below <= len(record.outcomes):
         return range(record.settled_below, settled_below)
     return [sequence for sequence in record.outcomes if sequence < settled_below]

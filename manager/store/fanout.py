@@ -62,7 +62,7 @@ class Fanout:
             self._index_use_counts[selector.kind, selector.by] += 1
 
     def remove(self, subscription: Subscription) -> None:
-        """Remove a subscription. Idempotent."""
+        """Remove a subscription, if it is still registered."""
         selectors = self._selectors.pop(subscription, frozenset())
         if _select_whole_kinds(selectors):
             _remove_from(self._by_kinds, selectors, subscription)

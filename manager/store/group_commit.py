@@ -36,14 +36,14 @@ class GroupCommit:
 
     def __init__(self) -> None:
         self._in_flight = 0
-        self._is_open = False
+        self._is_batch_open = False
         """A batch was released in this loop iteration; a write that arrives in it joins the batch."""
         self._waiting: list[asyncio.Future[None]] = []
         self._last_arrival_at = 0.0
         """When the latest write began to wait, by the loop's clock."""
         self._batching_until = 0.0
         """The next batch may collect writes until then."""
-        self._expected = 0
+        self._expected_writes = 0
         """The number of callers from the last batch that have been answered and have not written again."""
         self._timer: asyncio.TimerHandle | None = None
 
@@ -51,12 +51,12 @@ class GroupCommit:
         """Return when the write may be proposed; `finish` must follow then. Raises TimeoutError at `deadline`."""
         loop = asyncio.get_running_loop()
         now = loop.time()
-        self._expected = max(0, self._expected - 1)
+        self._expected_writes = max(0, self._expected_writes - 1)
         # Queue behind waiting writes: a steady trickle that always found a free slot would starve them.
-        is_alone = self._in_flight < UNBATCHED_WRITES_MAX and not self._waiting and now >= self._batching_until
-        if self._is_open or is_alone:
+        may_skip_batching = self._in_flight < UNBATCHED_WRITES_MAX and not self._waiting and now >= self._batching_until
+        if self._is_batch_open or may_skip_batching:
             self._in_flight += 1
-            self._open()
+            self._open_batch()
             return
         released: asyncio.Future[None] = loop.create_future()
         self._waiting.append(released)
@@ -77,7 +77,7 @@ class GroupCommit:
         """Mark a write as finished, whether or not its outcome is known."""
         self._in_flight -= 1
         if asyncio.get_running_loop().time() < self._batching_until:
-            self._expected += 1
+            self._expected_writes += 1
         self._release_if_ready()
 
     def _release_if_ready(self) -> None:
@@ -87,7 +87,7 @@ class GroupCommit:
         loop = asyncio.get_running_loop()
         now = loop.time()
         ready_at = min(self._batching_until, self._last_arrival_at + QUIET_SECONDS)
-        if not self._expected or now >= ready_at:
+        if not self._expected_writes or now >= ready_at:
             self._release(now)
         elif self._timer is None:
             # The timer is not reset by each arrival, which would create one timer per write.
@@ -102,8 +102,8 @@ class GroupCommit:
             self._timer.cancel()
             self._timer = None
         # Callers that have not returned yet count towards the batch size.
-        late = self._expected if now < self._batching_until else 0
-        self._expected = 0
+        late = self._expected_writes if now < self._batching_until else 0
+        self._expected_writes = 0
         waiting, self._waiting = self._waiting, []
         for released in waiting:
             if not released.done():
@@ -111,12 +111,12 @@ class GroupCommit:
                 released.set_result(None)
         self._batching_until = now + GATHERING_SECONDS if self._in_flight + late >= BATCH_SIZE_MIN else 0.0
         if self._in_flight:
-            self._open()
+            self._open_batch()
 
-    def _open(self) -> None:
-        if not self._is_open:
-            self._is_open = True
-            asyncio.get_running_loop().call_soon(self._close)
+    def _open_batch(self) -> None:
+        if not self._is_batch_open:
+            self._is_batch_open = True
+            asyncio.get_running_loop().call_soon(self._close_batch)
 
-    def _close(self) -> None:
-        self._is_open = False
+    def _close_batch(self) -> None:
+        self._is_batch_open = False

@@ -49,7 +49,6 @@ class GroupsDraft:
         self._mutations: dict[str, MapMutation[str, None]] = {}
 
     def move(self, moves: Iterable[Move]) -> None:
-        """Take ids out of one group and put them into another."""
         for id, from_group, to_group in moves:
             if from_group != to_group:
                 if from_group:
@@ -63,7 +62,6 @@ class GroupsDraft:
             self._mutation_of(group)
 
     def finish(self) -> Map[str, Group]:
-        """End the draft and return the resulting groups."""
         if not self._mutations:
             return self._base
         groups = self._base.mutate()

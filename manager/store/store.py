@@ -135,7 +135,6 @@ class Store:
 
     @property
     def watcher_count(self) -> int:
-        """How many subscriptions are open."""
         return len(self._fanout)
 
     def history_after(self, version: int) -> Iterator[Commit]:
@@ -156,7 +155,7 @@ class Store:
     def digest(self) -> str:
         """Return a hash of the state, equal on all managers at the same version. Only changed objects are hashed."""
         with self._lock:
-            self._count(self._tally.unhashed_count)
+            self._hash_pending(self._tally.unhashed_count)
             return state_digest(self._state, self._tally.value)
 
     def checkpoints(self) -> tuple[Checkpoint, ...]:
@@ -170,10 +169,10 @@ class Store:
         """Do a few milliseconds of the hashing that `checkpoints` needs; return whether more remains."""
         with self._lock:
             if self._tally.pending_checkpoints:
-                self._count(TALLY_BATCH_SIZE)
+                self._hash_pending(TALLY_BATCH_SIZE)
             return self._tally.pending_checkpoints > 0
 
-    def _count(self, objects_max: int) -> None:
+    def _hash_pending(self, objects_max: int) -> None:
         for state, objects_tally in self._tally.count(objects_max):
             self._checkpoints.add(Checkpoint(state.view.version, state_digest(state, objects_tally), schema_hash()))
 
@@ -190,7 +189,7 @@ class Store:
             self._tally.record(events, state, is_wanted=self._checkpoints.is_due(old_version, index))
             if self._tally.unhashed_count > UNHASHED_MAX or self._tally.pending_checkpoints > CHECKPOINTS_MAX:
                 # Process twice as many as were added, so that the backlog shrinks.
-                self._count(2 * len(events))
+                self._hash_pending(2 * len(events))
             if events:
                 commit = Commit(index, events, state.view, self._clock.now())
                 self._history.append(commit)

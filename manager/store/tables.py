@@ -78,7 +78,6 @@ class Tables(tuple[Map[str, Any], ...]):
         return self[_LAYOUT_NAMED[kind].objects]
 
     def get(self, kind: Kind, id: str) -> Any:
-        """Return an object, None if there is none."""
         return self[_LAYOUT_NAMED[kind].objects].get(id)
 
     def ids_of(self, kind: Kind) -> Map[str, str]:

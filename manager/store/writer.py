@@ -140,7 +140,6 @@ class Writer:
         await self._write_entry(encoded(()), audit, timeout_seconds)
 
     def _authorize_and_audit(self, changes: Sequence[Change]) -> None:
-        """Authorize the changes, and record a refusal."""
         if changes:
             try:
                 self._authorize(self._store.view, changes)

@@ -209,7 +209,7 @@ class UsageQuery:
             yield
 
     def _candidates(self, tasks: ServiceSummary) -> Iterator[list[tuple[float, int, Task]]]:
-        """Yield the selected tasks, one step's worth at a time, each with its sort value and its row."""
+        """Yield the selected tasks in small batches, each task with its sort value and its row index."""
         order, is_filtered = self._request.order, bool(self._node_ids or self._task_ids)
         for start, rows in tasks.chunks():
             values = _task_sort_values(unpack_columns(rows), order)

@@ -60,7 +60,7 @@ def decode_sample(packed: bytes) -> Sample | None:
     if not message.HasField("machine") or count * ROW_BYTES != len(rows) or not are_valid_rows(rows):
         return None
     pressure, disk = machine.pressure, machine.disk
-    # Written so that NaN fails.
+    # The check is negated as a whole, so that NaN, which fails every comparison, is rejected.
     if not (
         0 <= machine.cpu_cores <= METRIC_MAX
         and 0 <= message.mean_cpu_cores <= METRIC_MAX

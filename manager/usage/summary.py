@@ -50,7 +50,7 @@ class ServiceSummary:
         return len(self.sampled) + len(self.missing)
 
     def chunks(self) -> Iterator[tuple[int, bytearray]]:
-        """Yield the rows in parts of one step each, with the index of the part's first task."""
+        """Yield the rows in chunks of up to `TASKS_PER_STEP`, each with the index of its first task."""
         for start in range(0, len(self.sampled), TASKS_PER_STEP):
             yield start, self.rows[start * ROW_BYTES : (start + TASKS_PER_STEP) * ROW_BYTES]
 

@@ -83,7 +83,7 @@ class ClusterNodes:
             return candidates[0] if candidates else None
         failed = Counter(operation.destination_node_id for operation in failures)
         standbys = {vol.cluster.standby_node_id for vol in volumes if vol.cluster and prefers_standby}
-        load_of = self._load_function(volumes)
+        load_of = self._load_sort_key(volumes)
         return min(
             candidates,
             key=lambda node: (
@@ -134,12 +134,12 @@ class ClusterNodes:
                 yield f"lacks the `local` volume {volume_name} of service {name}, which must be moved first"
         for revision in {user.service.id: self._revision(user) for user in users}.values():
             # A job's affinity is usually for the service that arrives together with the volumes.
-            is_follower = len(users) > 1 and revision.service_id != _main_user(users).service.id
-            affinities = None if is_follower else affinity_filter_for(self._snapshot, revision, self._table)
+            is_secondary = len(users) > 1 and revision.service_id != _main_user(users).service.id
+            affinities = None if is_secondary else affinity_filter_for(self._snapshot, revision, self._table)
             if reason := refusal(self._table.infos[node.id], revision, affinities, is_bound_to_node=True):
                 yield f"cannot run tasks of service {mask_names(revision.service_name)}: {reason}"
 
-    def _load_function(self, volumes: Sequence[ManagedVolume]) -> Callable[[Node], tuple[float, ...]]:
+    def _load_sort_key(self, volumes: Sequence[ManagedVolume]) -> Callable[[Node], tuple[float, ...]]:
         """Order nodes as the scheduler does for the volumes' service: by its strategy and spread preferences."""
         users, infos = self.active_users(volumes), self._table.infos
         if not users:

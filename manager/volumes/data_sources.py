@@ -105,7 +105,7 @@ def recovery_steps(
 def data_sources(snapshot: Snapshot, volume: ManagedVolume, *, standby_at: float | None = None) -> list[DataSource]:
     """Return the standby, the newest retained copies and the latest backup, newest first.
 
-    Pass `standby_at`, the time of the standby's data, if a report has it. The stored time is only good for sorting.
+    Pass `standby_at`, the time of the standby's data, if a report has it. The stored time is only approximate.
     """
     sources = [*_standby_source(snapshot, volume, standby_at), *_copy_sources(snapshot, volume)]
     if (backup := _latest_backup(snapshot, volume)) is not None:
@@ -134,8 +134,8 @@ def with_replica_time(snapshot: Snapshot, volume: ManagedVolume, replicated_at: 
     if not can_store(snapshot, "ClusterVolume.replicated_at"):
         return volume
     times = [0.0, *(copy.created_at for copy in volume.copies), *(backup.created_at for backup in volume.backups[-1:])]
-    has_overtaken = any(cluster_of(volume).replicated_at <= at < replicated_at for at in times)
-    return with_cluster(volume, replicated_at=replicated_at) if has_overtaken else volume
+    changes_order = any(cluster_of(volume).replicated_at <= at < replicated_at for at in times)
+    return with_cluster(volume, replicated_at=replicated_at) if changes_order else volume
 
 
 def _lossless_steps(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
@@ -232,7 +232,6 @@ def _copy_sources(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSou
 
 
 def _unreachable_copy_advice(snapshot: Snapshot, volume: ManagedVolume, copy: VolumeCopy, node: Node) -> str:
-    """Return how to recover a copy whose node is down."""
     name, date = node_name(node), utc_time(copy.created_at)
     if _rejoined_node(snapshot, name, node) is None:
         return f"bring node {name} back, which has a copy of {date}"

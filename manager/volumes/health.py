@@ -70,7 +70,7 @@ def next_backup_at(volume: ManagedVolume) -> float:
         due_at = volume.policy_since + FIRST_BACKUP_DELAY_SECONDS
     if not _has_failed(volume):
         return due_at
-    # Waiting for as long as the failures have lasted doubles the delay each time, without a counter.
+    # Exponential backoff without a counter: wait for as long as the backups have been failing.
     failing_since = due_at if due_at <= attempted_at else max(succeeded_at, volume.policy_since)
     delay_seconds = min(max(attempted_at - failing_since, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
     return min(attempted_at + delay_seconds, _scheduled_after(volume, attempted_at))

@@ -73,26 +73,26 @@ def assigned_jobs(snapshot: Snapshot, node_id: str) -> Iterator[OperationJob | C
     awaited_copy_ids = {part.old_copy_id for operation in operations for part in operation.volumes}
     # While a volume is being activated, its record names the destination, but its seal is on the source.
     activating = [operation for operation in operations if operation.phase is OperationPhase.ACTIVATING]
-    arriving_ids = {part.volume_id for operation in activating for part in operation.volumes}
+    activating_ids = {part.volume_id for operation in activating for part in operation.volumes}
     for volume in snapshot.found_by(ManagedVolume, "node", node_id):
         if (cluster := volume.cluster) is not None:
             yield from pool_jobs(snapshot, volume, node_id)
             if cluster.is_removing:
                 continue
-        has_seal = volume.sealed_by and volume.node_id == node_id and volume.id not in arriving_ids
+        has_seal = volume.sealed_by and volume.node_id == node_id and volume.id not in activating_ids
         if has_seal and not volume.unseal_retry.not_before and (cluster is None or not cluster.conflict):
             id = _job_id(f"{volume.sealed_by}.{volume.id}", pb.VolumeJob.UNSEAL, volume.unseal_retry.attempt)
             yield CleanupJob(id, pb.VolumeJob.UNSEAL if cluster is None else pb.VolumeJob.ACTIVATE, volume, None)
         for copy in volume.copies:
             if copy.state not in _COPY_ACTIONS or copy.node_id != node_id or copy.retry.not_before:
                 continue
-            action, has_name_in_use = _COPY_ACTIONS[copy.state], cluster is None and volume.node_id == node_id
-            if action == pb.VolumeJob.RETIRE and (copy.id in awaited_copy_ids or has_name_in_use):
+            action, is_name_in_use = _COPY_ACTIONS[copy.state], cluster is None and volume.node_id == node_id
+            if action == pb.VolumeJob.RETIRE and (copy.id in awaited_copy_ids or is_name_in_use):
                 continue
             # A snapshot has the same id in every volume of its set, and keeps it when it becomes a retained copy.
             owner_id = copy.id if cluster is None else f"{copy.id}.{volume.id}"
             job = CleanupJob(_job_id(owner_id, action, copy.retry.attempt), action, volume, copy)
-            # Put both ids in the job's id, so that a job that did not look for the copy cannot report it as absent.
+            # Add the retained copy's id, so that an earlier job, which did not look for it, cannot report it missing.
             yield job._replace(id=f"{job.id}.{retained.id}") if (retained := copy_to_confirm(job)) else job
 
 

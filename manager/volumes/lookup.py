@@ -166,8 +166,8 @@ def check_is_directory(snapshot: Snapshot, name: str, node_id: str) -> None:
         if service is None or service.spec_version != revision.spec_version:
             continue
         for mount in filter(is_named_volume, mounts_of(revision.task_template)):
-            is_foreign = mount.volume is not None and (mount.volume.options or mount.volume.driver not in ("", LOCAL))
-            if is_foreign and expand_placeholders(mount.source, slot_values(service.spec.name, slot)) == name:
+            is_custom = mount.volume is not None and (mount.volume.options or mount.volume.driver not in ("", LOCAL))
+            if is_custom and expand_placeholders(mount.source, slot_values(service.spec.name, slot)) == name:
                 raise FailedPrecondition(
                     f"volume {name} is not a plain `local` volume: service {service.spec.name} mounts it with a driver "
                     "or options",

@@ -75,7 +75,7 @@ def policy_changes(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], *
             volume = with_policy(volume, labelled[volume.name].policy, now=now)
         elif is_local and volume.policy.is_from_labels:
             volume = with_policy(volume, BackupPolicy(), now=now)
-            if _is_blank(volume) and operation_on(snapshot, volume.name, volume.node_id) is None:
+            if _has_no_history(volume) and operation_on(snapshot, volume.name, volume.node_id) is None:
                 yield Delete("volume", volume.id, volume.version)
                 continue
         if volume != stored:
@@ -96,5 +96,5 @@ def with_policy(volume: ManagedVolume, policy: BackupPolicy, *, now: float) -> M
     return replace(volume, policy=policy, policy_since=now, status=status, verify_error="")
 
 
-def _is_blank(volume: ManagedVolume) -> bool:
+def _has_no_history(volume: ManagedVolume) -> bool:
     return not (volume.backups or volume.copies or volume.relocated_at or volume.sealed_by)

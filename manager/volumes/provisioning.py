@@ -47,7 +47,7 @@ def plan_provisioning(
     pools: PoolReports | None = None,
 ) -> Plan:
     """Plan the creation of new volumes. A dry run passes no `pools`, and leaves the stored holds as they are."""
-    if changes := (*_policy_changes(snapshot, now), *_converted_homes(snapshot)):
+    if changes := (*_policy_changes(snapshot, now), *_remove_converted_locations(snapshot)):
         return Plan(changes, why="cluster volumes were configured or converted")
     new = {volume.name: volume for volume in snapshot.all(ManagedVolume) if is_new(volume)}
     if not new:
@@ -131,7 +131,7 @@ def _rolled_back_conversions(
                 yield changes.pop(name)
 
 
-def _converted_homes(snapshot: Snapshot) -> Iterator[Change]:
+def _remove_converted_locations(snapshot: Snapshot) -> Iterator[Change]:
     """Forget where converted volumes had their directories, which are outdated now."""
     names = {volume.name for volume in snapshot.all(ManagedVolume) if is_created(volume)}
     homes = {home.id: home for name in sorted(names) for home in snapshot.found_by(VolumeHome, "volume", name)}

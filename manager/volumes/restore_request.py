@@ -201,8 +201,8 @@ def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], ori
 
 def _check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
     """When recovering from a copy, the node need not accept tasks: it is the only choice, and often drained."""
-    is_rescue = bool(origin.node_id) and any(is_unusable(snapshot, vol) for vol in volumes)
-    lookup.check_destination(snapshot, volumes, node_id, with_tasks=not is_rescue)
+    is_recovery = bool(origin.node_id) and any(is_unusable(snapshot, vol) for vol in volumes)
+    lookup.check_destination(snapshot, volumes, node_id, with_tasks=not is_recovery)
 
 
 def _check_backup_is_newest(snapshot: Snapshot, volume: ManagedVolume) -> None:

@@ -47,7 +47,7 @@ _OLDEST_BACKUPS_KEPT: Final = 100
 TEXT_LENGTH_MAX: Final = 2000
 _ID_LENGTH_MAX: Final = 64
 
-_WITHOUT_DETAILS: Final = (pb.VolumeJob.SEAL, pb.VolumeJob.PRECOPY, pb.VolumeJob.COMPARE)
+_ACTIONS_WITHOUT_RESULTS: Final = (pb.VolumeJob.SEAL, pb.VolumeJob.PRECOPY, pb.VolumeJob.COMPARE)
 
 _VolumeResults = dict[str, pb.JobVolumeResult]
 
@@ -68,7 +68,7 @@ def apply_result(snapshot: Snapshot, node_id: str, result: pb.VolumeJobResult, *
     if not error and job.action == pb.VolumeJob.SERVE:
         return Plan()
     names = [volume.name for volume in operation.volumes]
-    if not error and job.action not in _WITHOUT_DETAILS and [vol.name for vol in result.volumes] != names:
+    if not error and job.action not in _ACTIONS_WITHOUT_RESULTS and [vol.name for vol in result.volumes] != names:
         error, remedy = "its report does not cover the job's volumes", "Check the logs of that node's agent."
     if not error:
         return _after_success(snapshot, job, result, now)

@@ -75,8 +75,8 @@ def mounted_with(snapshot: Snapshot, names: Collection[str], node_id: str) -> se
     for service_name, slot, volumes, _ in _uses_of(snapshot, node_id):
         service = snapshot.service_by_name(service_name)
         in_pool = () if service is None else cluster_mounts(service.spec.task_template, service_name, slot)
-        if not (together := {*volumes, *in_pool}).isdisjoint(names):
-            mounted |= together
+        if not (slot_volumes := {*volumes, *in_pool}).isdisjoint(names):
+            mounted |= slot_volumes
     return mounted
 
 

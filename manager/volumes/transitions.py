@@ -46,7 +46,7 @@ HANDOVER_POLL_SECONDS: Final = 0.02
 HANDOVER_SECONDS: Final = 3.0
 """The tasks of a cluster volume are polled faster at first, because the delay is a large part of a move's pause."""
 
-_READING_KINDS: Final = (OperationKind.BACKUP, OperationKind.VERIFY, OperationKind.SNAPSHOT)
+_READ_ONLY_KINDS: Final = (OperationKind.BACKUP, OperationKind.VERIFY, OperationKind.SNAPSHOT)
 
 
 def advance(snapshot: Snapshot, operation_id: str, *, leading_since: float, now: float) -> Plan:
@@ -110,7 +110,7 @@ def plan_takeover(snapshot: Snapshot, node_id: str, decide: Callable[[Snapshot],
     """
     failures = Plan()
     for operation in snapshot.found_by(VolumeOperation, "node", node_id) if is_lost(snapshot.node(node_id)) else ():
-        if operation.kind in _READING_KINDS and operation.source_node_id == node_id:
+        if operation.kind in _READ_ONLY_KINDS and operation.source_node_id == node_id:
             failures += fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
     if not failures.changes:
         return decide(snapshot)
@@ -261,8 +261,8 @@ def _await_activation(snapshot: Snapshot, operation: VolumeOperation, now: float
 
 def _finish_revert(snapshot: Snapshot, operation: VolumeOperation, now: float) -> Plan:
     is_sealed = any(record.sealed_by for _, record in records_of(snapshot, operation))
-    is_in_time = abs(now - operation.phase_since) < REVERT_SECONDS_MAX
-    if is_sealed and is_in_time and not is_lost(snapshot.node(operation.source_node_id)):
+    may_still_wait = abs(now - operation.phase_since) < REVERT_SECONDS_MAX
+    if is_sealed and may_still_wait and not is_lost(snapshot.node(operation.source_node_id)):
         return Plan(recheck_at=operation.phase_since + REVERT_SECONDS_MAX)
     return enter(operation, OperationPhase.FAILED, now=now)
 

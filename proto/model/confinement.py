@@ -11,7 +11,7 @@ from pyswarm.proto.model.strict import Struct
 
 OF_THE_NODE: Final = "host"
 OF_CONTAINER: Final = "container:"
-"""Namespace modes: "host", or "container:ID" for another container's namespace. Empty means a private one."""
+"""Values of the `*_namespace` fields: "host", or "container:ID" to share another container's. Empty is private."""
 
 UNCONFINED: Final = "unconfined"
 DEFAULT_APPARMOR_PROFILE: Final = "pyswarm-default"

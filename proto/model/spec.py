@@ -83,7 +83,7 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     """For a bind mount, modes other than `rslave` and the default rprivate: private, slave, shared or rshared."""
     non_recursive: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
     read_only_non_recursive: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
-    """Whether submounts are left out, and whether they stay writable in a read-only mount."""
+    """`non_recursive` leaves submounts out. `read_only_non_recursive` keeps them writable in a read-only mount."""
     create_source: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
     """Create the source directory if it is missing, as `-v` does."""
     subpath: Annotated[str, SpecField(OPERATOR, since=2)] = ""
@@ -237,7 +237,7 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     domainname: Annotated[str, SpecField(OPERATOR, since=2)] = ""
     confinement: Annotated[Confinement | None, SpecField(OPERATOR, since=2)] = None
     tuning: Annotated[Tuning | None, SpecField(OPERATOR, since=2)] = None
-    """Both are None rather than empty when unused, because older agents would refuse the task."""
+    """`confinement` and `tuning` are None rather than empty when unused, or older agents would refuse the task."""
     expand_variables: Annotated[
         bool,
         SpecField(
@@ -357,7 +357,7 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     main_container: Annotated[str, SpecField(OPERATOR, since=3, agent="companions")] = ""
     """A name for the main container among its companions."""
     fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="fs_group")] = ""
-    """A numeric group that every container is in, and that may write to the volumes. A string, as 0 differs from ""."""
+    """The id of a group that all containers join and that may write the volumes. A string, to tell 0 from unset."""
 
 
 def containers_of(task: TaskSpec) -> tuple[ContainerSpec, ...]:
@@ -668,13 +668,13 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     default_address_pools: tuple[str, ...] = ()
     subnet_size: int = 0
     data_path_port: int = 0
-    """These three are set when the cluster is created; networks.py has their defaults."""
+    """The three fields above are set when the cluster is created; networks.py has their defaults."""
     mesh_nodes: tuple[str, ...] = ()
     """Constraints that select the routing mesh's entry nodes. Without any, every node is one."""
     hidden_from_workers: bool = False
     """Whether services, tasks and nodes are hidden from workers (manager/api/discovery.py)."""
     remove_down_nodes_after_seconds: float = 0.0
-    """0 means never (manager/orchestrator/moves/node_departures.py)."""
+    """How long a node may be down before it is removed; 0 means never (orchestrator/moves/node_departures.py)."""
     labels: Mapping[str, str] = {}
     without_effect: Mapping[str, str] = {}
     """Docker settings stored only so that its clients can read them back: JSON by path, as "Raft.ElectionTick"."""

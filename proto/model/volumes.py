@@ -156,7 +156,7 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     pending_jobs: tuple[PendingJob, ...] = ()
     ordered_limit_bytes: int = 0
     ordered_required_bytes: int = 0
-    """The sizes that the primary was last told to apply. A change of `options` is noticed by comparing them."""
+    """The sizes last sent to the primary node. They are compared with `options` to detect a change."""
     alerts: tuple[str, ...] = ()
     """The kinds of its problems. They are stored so that each change is an event."""
     awaited_node_id: str = ""
@@ -170,7 +170,7 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     snapshot_error: str = ""
     """Why the last scheduled snapshot failed."""
     replicated_at: float = 0.0
-    """A standby has all writes up to this time. Raised only when the standby overtakes a backup or retained copy."""
+    """A standby has all writes up to this time. Updated only when it becomes newer than a backup or retained copy."""
 
 
 class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volume"):

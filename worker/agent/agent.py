@@ -93,7 +93,7 @@ class Agent:
         self._controllers: dict[str, TaskController] = {}
         self._companion_owners: dict[str, TaskController] = {}
         """Keyed by the container id of each init container and sidecar."""
-        self._changes: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
+        self._change_events: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
         """Keyed by task id; an entry exists while `wait_for_change` waits."""
         self._group: asyncio.TaskGroup | None = None
         self._network_task: asyncio.Task[None] | None = None
@@ -261,11 +261,11 @@ class Agent:
         return self._containers.get(container_id) if controller is None else controller.container(container_id)
 
     async def wait_for_change(self, task_id: str) -> None:
-        changed = self._changes.setdefault(task_id, asyncio.Event())
+        changed = self._change_events.setdefault(task_id, asyncio.Event())
         await changed.wait()
 
     def _announce_change(self, task_id: str) -> None:
-        if self._changes and (changed := self._changes.pop(task_id, None)) is not None:
+        if self._change_events and (changed := self._change_events.pop(task_id, None)) is not None:
             changed.set()
 
     # -- controllers

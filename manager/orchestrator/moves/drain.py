@@ -57,7 +57,7 @@ def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, S
         else:
             recheck_times += [at for t in slot.live if (at := _move_deadline(snapshot, t)) is not None]
             if not staying and len(slot.live) > 1:
-                # Both tasks of a move have to leave. One of them holds the slot until the next one runs.
+                # The old task and its replacement must both move. Keep only the newer one until the next task runs.
                 stop += [(task, move_reasons[task.id]) for task in slot.live[:-1]]
             # While a task stopped by an earlier move may still run, a new one would be a third container. Its end
             # triggers another pass.

@@ -34,14 +34,14 @@ class ConditionPolicy:
         self._snapshot = snapshot
         self._service = service
         self._now = now
-        self._has_one_node = service.spec.mode.is_per_node or has_cluster_mount(service.spec.task_template)
-        self._is_tied = self._has_one_node or is_pinned_to_data(snapshot, service)
+        self._has_fixed_node = service.spec.mode.is_per_node or has_cluster_mount(service.spec.task_template)
+        self._is_pinned = self._has_fixed_node or is_pinned_to_data(snapshot, service)
         self._lowest: dict[str, Severity] = {}
         self.recheck_at: float | None = None
 
     def withdrawn(self, task: Task) -> Task | None:
         """Return the task marked and shut down if it should start on another node instead, else None."""
-        if self._has_one_node or not TaskState.ASSIGNED <= task.state <= TaskState.STARTING:
+        if self._has_fixed_node or not TaskState.ASSIGNED <= task.state <= TaskState.STARTING:
             return None
         node = self._snapshot.node(task.node_id)
         revision = self._snapshot.revision_of(task) if node is not None and node.status.conditions else None
@@ -50,7 +50,7 @@ class ConditionPolicy:
         condition = worst_condition(node, revision.task_template.networks)
         if condition is None or not self._is_reason_to_withdraw(condition, task, revision):
             return None
-        if self._is_tied and self._may_have_data_on_its_node(task):
+        if self._is_pinned and self._may_have_data_on_its_node(task):
             return None
         if condition.severity <= self.tolerated(revision):
             self.recheck_at = self._now + RECHECK_SECONDS
@@ -59,8 +59,8 @@ class ConditionPolicy:
         return replace(with_desired_state(task, TaskState.SHUTDOWN, reason), move=Move(reason, self._now))
 
     def why_update_waits(self, slot: Slot) -> str:
-        """Return why a slot keeps its running task for now: its replacement could start neither there nor elsewhere."""
-        running = [task for task in slot.live if task.state is TaskState.RUNNING] if self._is_tied else ()
+        """Return why a slot's update must wait: a node condition blocks the only node that its new task may use."""
+        running = [task for task in slot.live if task.state is TaskState.RUNNING] if self._is_pinned else ()
         node = self._snapshot.node(running[-1].node_id) if running else None
         if node is None or not node.status.conditions:
             return ""
@@ -73,7 +73,7 @@ class ConditionPolicy:
     def tolerated(self, revision: Revision) -> Severity:
         """Return the highest severity at which the scheduler would give a node a task of this revision."""
         lowest = self._lowest_severity(revision)
-        return max(lowest, Severity.DEGRADED) if self._is_tied else lowest
+        return max(lowest, Severity.DEGRADED) if self._is_pinned else lowest
 
     def _may_have_data_on_its_node(self, task: Task) -> bool:
         if task.state is TaskState.STARTING:

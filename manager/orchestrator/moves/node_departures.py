@@ -44,9 +44,9 @@ def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, no
         raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
     is_drained = node.spec.availability is Availability.DRAIN
     # Only a timeout of 0 stops tasks whose cluster volumes are still being copied.
-    ends_copying = seconds == 0 and node.spec.drain_timeout_seconds and cluster_volumes_on(snapshot, node_id)
-    is_in_time = seconds is None or drain_deadline(node) <= now + seconds + _DEADLINE_JITTER_SECONDS
-    if is_drained and is_in_time and not ends_copying:
+    aborts_copy = seconds == 0 and node.spec.drain_timeout_seconds and cluster_volumes_on(snapshot, node_id)
+    meets_deadline = seconds is None or drain_deadline(node) <= now + seconds + _DEADLINE_JITTER_SECONDS
+    if is_drained and meets_deadline and not aborts_copy:
         return Plan()
     timeout = node.spec.drain_timeout_seconds if seconds is None else seconds
     spec = replace(node.spec, availability=Availability.DRAIN, drain_timeout_seconds=timeout)
@@ -75,8 +75,8 @@ def remove_if_dead(
         return replace(remove_node(snapshot, node.id, force=False, now=now), why="it never finished joining")
     limit = cluster.spec.remove_down_nodes_after_seconds
     reason = node_reason(node.status)
-    is_kept = reason.code in (ReasonCode.NOT_REMOVED, ReasonCode.NOT_REMOVED_WITH_DATA)
-    status = reason.args["status"] if is_kept else node.status.message
+    was_removal_blocked = reason.code in (ReasonCode.NOT_REMOVED, ReasonCode.NOT_REMOVED_WITH_DATA)
+    status = reason.args["status"] if was_removal_blocked else node.status.message
     why: Why = status
     if limit and down_seconds >= limit:
         if is_voter or Role.MANAGER in (node.role, node.spec.role):

@@ -37,7 +37,7 @@ SETTLED_SECONDS = 10.0
 """A node that became ready this recently may go down again, so automatic rebalancing waits."""
 
 OWN_POOL_NODES_MIN = 30
-"""With at least this many nodes, a rebalanced service gets its own node pool, which is queried for each task."""
+"""With at least this many nodes, a rebalanced service gets a node pool, to avoid a scan of all nodes for each task."""
 
 
 class PlannedMove(Struct, frozen=True):
@@ -116,13 +116,13 @@ def _moves(snapshot: Snapshot, service: Service, table: NodeTable, now: float) -
         if (task := _movable(slot)) is not None and task.node_id in table.infos:
             movable.setdefault(task.node_id, []).append(task)
     moves: list[PlannedMove] = []
-    fullest = Ranking((loads.path_of(table.infos[id]) for id in movable), loads.rank_of)
+    busiest_nodes = Ranking((loads.path_of(table.infos[id]) for id in movable), loads.rank_of)
     placer = _TrialPlacer(snapshot, table, now)
-    while (path := fullest.best()) is not None:
+    while (path := busiest_nodes.best()) is not None:
         # Take the highest slot from the node with the most tasks of the service.
         task = movable[path[-1]].pop()
         if not movable[path[-1]]:
-            fullest.remove(path)
+            busiest_nodes.remove(path)
         revision = snapshot.revision_of(task)
         if revision is not None and has_cluster_mount(revision.task_template):
             # The volumes' destination is chosen by the current constraints, which the task may predate.
@@ -130,10 +130,10 @@ def _moves(snapshot: Snapshot, service: Service, table: NodeTable, now: float) -
         to_node = "" if revision is None else _better_node(task, revision, table, loads, placer)
         if not to_node:
             # No node is better for the other tasks there either, but nodes under other label values may be uneven.
-            fullest.remove(path)
+            busiest_nodes.remove(path)
             continue
         moves.append(PlannedMove(task, to_node))
-        fullest.load_decreased(loads.path_of(table.infos[to_node]))
+        busiest_nodes.load_decreased(loads.path_of(table.infos[to_node]))
     placer.end()
     return moves
 
@@ -187,8 +187,8 @@ class _TrialPlacer:
         self._now = now
         self._spreading: tuple[str, SpreadPlacer] | None = None
 
-    def choose(self, task: Task, revision: Revision, lifted_from: NodeInfo) -> str:
-        """Return the node that a task would get, "" for none, and book the decision."""
+    def choose(self, task: Task, revision: Revision, source: NodeInfo) -> str:
+        """Return the node that a task would get, "" for none, and record it in the node table."""
         # Spreading over labels needs a pass over all nodes of the service, so it is done once for all of its tasks.
         preferences = revision.task_template.placement.preferences
         if not preferences or affinity_filter_for(self._snapshot, revision, self._table):
@@ -199,7 +199,7 @@ class _TrialPlacer:
             self.end()
             self._spreading = (revision.id, SpreadPlacer(revision, self._table, self._now, None))
         else:
-            self._spreading[1].changed(lifted_from, -1)
+            self._spreading[1].changed(source, -1)
         return self._spreading[1].place(task)
 
     def choose_with_volumes(self, task: Task, revision: Revision, loads: "_Loads") -> str:

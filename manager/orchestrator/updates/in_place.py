@@ -50,8 +50,8 @@ def _with_files(container: ContainerSpec, current: ContainerSpec) -> ContainerSp
     directory = dynamic_directory(container)
     is_same_directory = directory and directory == dynamic_directory(current)
     if is_same_directory and _options_in(directory, container) == _options_in(directory, current):
-        secrets = _with_directory(directory, held=secrets, current=current.secrets)
-        configs = _with_directory(directory, held=configs, current=current.configs)
+        secrets = _with_directory(directory, existing=secrets, current=current.secrets)
+        configs = _with_directory(directory, existing=configs, current=current.configs)
     if (secrets, configs) == (container.secrets, container.configs):
         return container
     return replace(container, secrets=secrets, configs=configs)
@@ -61,9 +61,9 @@ def _options_in(directory: str, container: ContainerSpec) -> tuple[object, ...]:
     return next(_file_options(file) for file in files_of(container) if _is_in(directory, file))
 
 
-def _with_directory(directory: str, *, held: tuple[R, ...], current: tuple[R, ...]) -> tuple[R, ...]:
-    """Return the `current` references inside the directory, and the `held` ones outside it."""
-    outside: list[R] = [r for r in held if not _is_in(directory, r)]
+def _with_directory(directory: str, *, existing: tuple[R, ...], current: tuple[R, ...]) -> tuple[R, ...]:
+    """Return the `current` references inside the directory, and the `existing` ones outside it."""
+    outside: list[R] = [r for r in existing if not _is_in(directory, r)]
     if outside == [r for r in current if not _is_in(directory, r)]:
         return current  # in the service's order, so that the templates compare equal
     inside: list[R] = [r for r in current if _is_in(directory, r)]

@@ -1,8 +1,8 @@
-"""Keep an update from losing a port that the replaced task served (pure).
+"""Make an update wait until each new task listens on the ports that its predecessor served (pure).
 
 Each new task gets those ports as its `port_wait`, and the update does not go past its slot until it serves them. While
 another task serves them, the new one is also held in STARTING, so that it gets no connections and its predecessor keeps
-running. It is never stopped for a port: a database may listen on loopback while it initializes its data.
+running. A missing port never stops a task: a database may listen on loopback while it initializes its data.
 
 The update fails if the program listens in the wrong place: on loopback, or on a new port instead. If it does not listen
 at all it may be slow, or open the port on demand, so the update goes on after a while. Only a held task that lacks the
@@ -98,7 +98,7 @@ class PortWaits:
         predecessor = self._predecessor(slot)
         if predecessor is None:
             return None
-        ports, other_ports = self._expected_after(predecessor)
+        ports, other_ports = self._ports_for_successor(predecessor)
         if not ports:
             return None
         # The members of a stable set find each other by their names, which a held task may not have.
@@ -121,7 +121,7 @@ class PortWaits:
     def _is_outdated_and_running(self, task: Task) -> bool:
         return task.spec_version < self._service.spec_version and task.state is TaskState.RUNNING
 
-    def _expected_after(self, task: Task) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    def _ports_for_successor(self, task: Task) -> tuple[tuple[int, ...], tuple[int, ...]]:
         """Return `ports` and `other_ports` for a successor. Ports that the task itself still lacks are passed on."""
         listening = set(task.status.listeners.ports if task.status.listeners else ())
         others = listening

@@ -67,7 +67,7 @@ def decide_update(
     config = current_update_config(service)
     if config.failure_action is FailureAction.RETRY:
         dirty = [slot for slot in dirty if not _is_left_to_restart_policy(service, slot, now)]
-    if not dirty and state is UpdateState.UNSET and (was_adopted or _holds_older_tasks(service, slots)):
+    if not dirty and state is UpdateState.UNSET and (was_adopted or _has_older_tasks(service, slots)):
         violations = placement_violations(snapshot, service)
         why: Why = "no task had to be replaced"
         if violations:
@@ -138,7 +138,7 @@ def _needs_new_task(service: Service, slot: Slot, must_be_replaced: "_Outdated")
     return all(must_be_replaced(task) for task in slot.live)
 
 
-def _holds_older_tasks(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
+def _has_older_tasks(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
     """Whether tasks of an earlier spec version are live. If so, the status must say that they need no replacing."""
     return service.spec_version > 1 and any(
         t.spec_version < service.spec_version for slot in slots.values() for t in slot.live
@@ -191,16 +191,16 @@ class _Outdated:
             has_changed = self._specs[version] = self._has_changed_spec(task)
         if has_changed:
             return True
-        is_unfit = self._nodes.get(task.node_id)
-        if is_unfit is None:
-            is_unfit = self._nodes[task.node_id] = self._is_unfit(task.node_id)
-        return is_unfit
+        is_excluded = self._nodes.get(task.node_id)
+        if is_excluded is None:
+            is_excluded = self._nodes[task.node_id] = self._violates_constraints(task.node_id)
+        return is_excluded
 
     def _has_changed_spec(self, task: Task) -> bool:
         old = self._snapshot.revision_of(task)
         return old is None or not differs_only_in_placement(old, self._service)
 
-    def _is_unfit(self, node_id: str) -> bool:
+    def _violates_constraints(self, node_id: str) -> bool:
         node = self._snapshot.node(node_id)
         return node is not None and not satisfies(node, self._service.spec.task_template.placement.constraints)
 
@@ -223,7 +223,7 @@ def _advance(
     parallelism = config.parallelism or len(slots)
     free_slots = min(parallelism - progress.unsettled, allowed_by_canary(progress, config) - progress.taken)
     running = sum(slot.is_running for slot in slots.values())
-    floor = len(slots) - parallelism - progress.idle
+    min_running = len(slots) - parallelism - progress.idle
     is_stable = bool(service.spec.stable_slots)
     if is_stable and not running and not config.canary:
         # The members of a quorum become ready only together, so one corrected member alone would wait forever.
@@ -237,7 +237,7 @@ def _advance(
         if len(chosen) >= free_slots:
             break
         if slot.is_running and not updates_start_first(snapshot, service, slot):
-            if running <= floor:
+            if running <= min_running:
                 break
             running -= 1
         chosen.append(slot)

@@ -93,9 +93,9 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         self._operations: list[Operation] = []
         self._mark = 0
         self.position = 0
-        """Counts staged changes. A vote or acknowledgement sent now depends on everything up to here."""
+        """The number of changes staged so far. All must be durable before a vote or acknowledgement is sent."""
         self.term_position = 0
-        """Position of the last change of term or vote. A message that reveals the term depends on all up to here."""
+        """The position of the last change of term or vote. Messages that carry the term wait until it is durable."""
         self.durable_position = 0
         self._taken_position = 0
         self.durable_index = 0
@@ -226,7 +226,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
 
     @property
     def bytes(self) -> int:
-        """Size of all commands in memory."""
+        """The total size of the commands in memory."""
         return self._bytes
 
     @property
@@ -235,7 +235,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         return tuple(self._changes)
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of an entry, None when it is not in the log."""
+        """Return the term of an entry, or None if it is not in the log."""
         offset = index - self[0][1] if self else -1
         return self[offset][2] if 0 <= offset < len(self) else None
 

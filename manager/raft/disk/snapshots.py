@@ -282,7 +282,6 @@ class SnapshotStore:
         return self._open(path)
 
     def new_writer(self, header: SnapshotHeader) -> SnapshotWriter:
-        """Begin a snapshot and write its header."""
         self._temporary_count += 1
         path = self._path(header.index)
         # Each writer needs a unique file: a received snapshot may have the same index as one being written.

@@ -37,8 +37,8 @@ class Members:
     def __init__(self, journal: Journal, rules: Rules = ALL_RULES) -> None:
         self._journal = journal
         self._rules = rules
-        # With the rule disabled, changes in the log that are not known to be committed at restart are ignored.
-        self._unread = range(journal.getRaftCommitIndex() + 1, journal.last_index + 1)
+        # If a test disables the rule `members_from_log`, changes beyond the commit index at startup are ignored.
+        self._ignored_indexes = range(journal.getRaftCommitIndex() + 1, journal.last_index + 1)
         self._base: dict[str, Member] = {}
         self._base_index = 0
         self._cache_key = (-1, -1)
@@ -94,7 +94,7 @@ class Members:
         self._cache_key = cache_key
         changes = self._journal.changes
         if not self._rules.members_from_log:
-            changes = tuple(change for change in changes if change[0] not in self._unread)
+            changes = tuple(change for change in changes if change[0] not in self._ignored_indexes)
         self._removed = frozenset(membership.removed_after(self._base_removed, changes, beyond=self._base_index))
         if self._base_index:
             self._present = membership.after(self._base, changes, beyond=self._base_index)
@@ -249,7 +249,7 @@ def open_state(
         snapshots.write(_first_header(member), machine.snapshot())
         newest = snapshots.open_newest()
     if newest is None:
-        _await_admission(state, members, is_new=not frames)
+        _prepare_to_join(state, members, is_new=not frames)
     else:
         header, reader = newest
         with closing(reader):
@@ -267,7 +267,7 @@ def _first_header(member: Member) -> SnapshotHeader:
     return SnapshotHeader(before, last, (member,))
 
 
-def _await_admission(state: DiskState, members: Sequence[Member], *, is_new: bool) -> None:
+def _prepare_to_join(state: DiskState, members: Sequence[Member], *, is_new: bool) -> None:
     state.marker.unlink(missing_ok=True)
     if is_new:
         state.journal.set_initial_peers(tuple(members))

@@ -47,7 +47,7 @@ FILL_BYTES: Final = 256 * 1024
 """How many bytes are zero-filled at once: about 0.5 ms of disk time."""
 
 FILL_FOR_BYTES: Final = 48 * 1024
-"""No zero-fill follows larger frames: writing everything twice would cost more than it saves on each sync."""
+"""Zero-fill only after frames up to this size. For larger ones, writing twice costs more than it saves on each sync."""
 
 
 @dataclass
@@ -217,8 +217,8 @@ class Wal:
     def _zero_fill_range(self, end: int) -> tuple[int, int]:
         """Return the range to zero-fill after the frame that ends at `end`."""
         start = max(self._filled, -(-end // _BLOCK_BYTES) * _BLOCK_BYTES)
-        is_far = start - end >= FILL_BYTES // 2
-        if is_far or end - self._offset > FILL_FOR_BYTES or start >= self._capacity:
+        has_enough_zeros = start - end >= FILL_BYTES // 2
+        if has_enough_zeros or end - self._offset > FILL_FOR_BYTES or start >= self._capacity:
             return start, start
         self._filled = min(start + FILL_BYTES, self._capacity)
         return start, self._filled

@@ -113,7 +113,6 @@ class GuardContext:
         return [(raft_id, progress) for raft_id, progress in self.progress.items() if raft_id in self.nodes]
 
     def peer(self, raft_id: str) -> RaftNode:
-        """Return the member or learner."""
         return self.nodes.get(raft_id) or self.learners[raft_id]
 
     def knows(self, raft_id: str) -> bool:

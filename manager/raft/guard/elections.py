@@ -159,7 +159,7 @@ class Elections:
         return self._rules.sticky_leader and not self.suspects_leader and now - self._leader_alive_at < low
 
     def knows_leader(self, now: float) -> bool:
-        """Whether a leader was heard from within twice the maximum election timeout, which bridges an election."""
+        """Whether a leader was heard from within twice the maximum election timeout, long enough for an election."""
         return now - self._leader_alive_at < self._high * 2 + self.growth_seconds
 
     def begin_pre_vote(self, term: int, now: float) -> None:

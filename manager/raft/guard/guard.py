@@ -144,7 +144,6 @@ class Guard(Transport):  # type: ignore[misc]
         return frozenset(self._context.linked)
 
     def peers(self, now: float) -> tuple[PeerReport, ...]:
-        """Return a report on each other member, sorted by raft id."""
         self._context.now = now
         return self._context.peers()
 

@@ -23,7 +23,7 @@ class LeaderHandler:
         self._context = context
         self._feed = feed
         self._round = 0
-        self._latest = NO_APPEND
+        self._last_append = NO_APPEND
         """The last append sent to any follower."""
 
     # -- gaining and losing leadership
@@ -88,13 +88,13 @@ class LeaderHandler:
         assert "transmission" not in message, "no entry is larger than a batch"
         if not progress.in_flight:
             progress.answered_at = context.now
-        append = self._latest = progress.next_append(
+        append = self._last_append = progress.next_append(
             message["term"],
             message["commit_index"],
             (message["prevLogIdx"], message["prevLogTerm"]),
             tuple(message["entries"]),
             now=context.now,
-            latest=self._latest,
+            latest=self._last_append,
         )
         context.post(raft_id, append)
         if progress.is_window_full:
@@ -161,7 +161,7 @@ class LeaderHandler:
     # -- replies
 
     def on_reply(self, node: RaftNode, message: Message) -> bool:
-        """Handle a reply. Return whether the core needs a tick, which it does not for an already committed entry."""
+        """Handle a reply, and return whether the core needs a tick. Acknowledging a committed entry needs none."""
         context = self._context
         progress = context.progress[node.id]
         was_connected = node.id in context.connected_peers
@@ -171,7 +171,7 @@ class LeaderHandler:
             progress.answered_at = context.now
             rewind = progress.answered(message)
             if rewind is not None and message.next_index <= progress.match:
-                # The reply is late, or the follower lost acknowledged entries, in which case a heartbeat stops it.
+                # Either the reply is late, or the follower lost acknowledged entries. A heartbeat detects the loss.
                 self._send_heartbeat(node.id, progress)
         elif isinstance(message, HeartbeatReply):
             progress.round = max(progress.round, message.round)

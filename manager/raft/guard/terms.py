@@ -47,5 +47,5 @@ def answer_old_term(context: GuardContext, node: RaftNode, message: Message) -> 
 def adopt(context: GuardContext, node: RaftNode, term: int) -> None:
     """Rule `adopt_newer_terms`: make the core a follower in `term`, with a vote request that it cannot grant."""
     if context.rules.adopt_newer_terms:
-        impossible = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1}
-        context.deliver(node, impossible)
+        ungrantable_request = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1}
+        context.deliver(node, ungrantable_request)

@@ -107,5 +107,4 @@ ALL_RULES = Rules()
 
 
 def disabled_rules(rules: Rules) -> tuple[str, ...]:
-    """Return the names of the rules that are switched off."""
     return tuple(name for name in rules.__struct_fields__ if not getattr(rules, name))

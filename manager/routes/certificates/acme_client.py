@@ -136,7 +136,7 @@ class _Session:
         self._client = client.ClientV2(directory, network)
 
     def run(self, job: AcmeJob) -> AcmeOutcome:
-        # A refused contact must not end an order that is under way.
+        # Leave the contact unchanged while completing an order: a rejected email address would fail the order.
         self._register(updates_contact=not isinstance(job, CompleteOrder))
         match job:
             case PlaceOrder():

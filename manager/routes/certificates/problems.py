@@ -106,7 +106,7 @@ def validation_failure(problem: AcmeProblem) -> AcmeFailed:
 
 
 def unfinished_order(problem: AcmeProblem | None, retry_after_seconds: float) -> AcmeFailed:
-    """`problem` is the last error of a validation that the CA is still retrying."""
+    """Describe an order that is still pending. `problem` is the last error of a validation that the CA is retrying."""
     error = _with_details("the CA has not completed the order yet", problem)
     return AcmeFailed("unavailable", error, RETRY_REMEDY, retry_after_seconds)
 

@@ -29,13 +29,13 @@ _ORDER_BACKOFF: Final = Backoff(first_seconds=240.0, cap_seconds=6 * _HOUR)
 """Even at its shortest, this backoff allows only five failed validations per hour, which is Let's Encrypt's limit."""
 
 _SELF_TESTS_BEFORE_ORDER: Final = 3
-"""The CA may reach a host that the leader cannot, as behind NAT without hairpinning, so an order is tried anyway."""
+"""After this many failed self-tests, order anyway: the CA may reach a host that the leader cannot, as behind NAT."""
 
 _HOURLY_ORDERS_MAX: Final = 24
 """After this many failures, untested orders slow down: CAs suspend names that keep failing."""
 
 _ORDERS_BEFORE_DAILY: Final = 100
-"""Let's Encrypt pauses a name after 1,152 failures in a row, but forgives one a day."""
+"""After this many failures, order once a day. Let's Encrypt pauses a name at 1,152 failures, and forgives one a day."""
 
 _VALIDATION_SECONDS_MAX: Final = 300.0
 """A challenge that is still pending by then is posted again: earlier releases stored an order before posting it."""

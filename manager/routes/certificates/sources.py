@@ -22,7 +22,7 @@ from pyswarm.proto.model.routes import (
     is_private_host,
 )
 
-_Offer = tuple[str, str, str]
+_CertificateScope = tuple[str, str, str]
 """A stack, one of its services ("" for all), and a name in a certificate that those services may use."""
 
 
@@ -49,13 +49,13 @@ def with_shared_certificates(snapshot: Snapshot, routes: Sequence[ServiceRoute])
     """
     waiting = [item for item in routes if _lacks_certificate(snapshot, item.route)]
     stacks = {service.stack for _, service in waiting}
-    offers = dict(_offers(snapshot, [item for item in routes if item.service.stack in stacks]))
+    secrets_by_scope = dict(_shareable_secrets(snapshot, [item for item in routes if item.service.stack in stacks]))
     shared = {
         route.host: secret
         for route, service in waiting
         for name in (f"*.{route.host.partition('.')[2]}", route.host)
-        for user in ("", service.spec.name)
-        if (secret := offers.get((service.stack, user, name)))
+        for service_name in ("", service.spec.name)
+        if (secret := secrets_by_scope.get((service.stack, service_name, name)))
     }
     return [
         ServiceRoute(replace(route, certificate=shared[route.host]), service)
@@ -72,7 +72,7 @@ def _lacks_certificate(snapshot: Snapshot, route: Route) -> bool:
     return record is None or not record.secret_id
 
 
-def _offers(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> Iterator[tuple[_Offer, str]]:
+def _shareable_secrets(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> Iterator[tuple[_CertificateScope, str]]:
     """Yield which services may use each secret, and for which names.
 
     A user who is limited to a stack can change only those services whose own specs name no secret from outside it.
@@ -90,8 +90,8 @@ def _offers(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> Iterator[tupl
             except InvalidArgument:
                 continue  # status.py reports it for the route that names it
             owners[secret_name] = secret.spec.labels.get(STACK_LABEL, "")
-            user = "" if owners[secret_name] == service.stack else service.spec.name
-            yield from (((service.stack, user, name), secret_name) for name in names)
+            service_name = "" if owners[secret_name] == service.stack else service.spec.name
+            yield from (((service.stack, service_name, name), secret_name) for name in names)
         # A wildcard route's certificate already answers the handshakes for all subdomains, which belong to its stack.
         for host, secret_name in secret_names.items():
             if host.startswith("*") and owners.get(secret_name) == "":

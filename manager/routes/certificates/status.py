@@ -19,8 +19,8 @@ def certificate_status(snapshot: Snapshot, route: Route, *, now: float) -> Certi
     if route.certificate:
         return _secret_status(snapshot, route, now)
     record = snapshot.find(HostCertificate, route.host)
-    holds_acme = record is not None and record.issuer not in ("", LOCAL_ISSUER)
-    source = "local" if is_signed_locally(snapshot, route.host) and not holds_acme else "acme"
+    is_from_acme = record is not None and record.issuer not in ("", LOCAL_ISSUER)
+    source = "local" if is_signed_locally(snapshot, route.host) and not is_from_acme else "acme"
     if not can_obtain(route.host):
         return CertificateStatus(
             source,

@@ -23,7 +23,7 @@ READINESS_PORT: Final = 8404
 KEEP_ALIVE_SECONDS: Final = 30
 
 REUSE_MILLISECONDS: Final = 500
-"""How long a connection to a task is reused for new requests after it opens. Routed tasks drain for longer."""
+"""How long a connection to a task takes new requests after it opens. A task's drain delay must be longer."""
 
 ROUTE_BYTES_MAX: Final = 500_000
 """The limit on the sum of `route_bytes`. Each file then fits into a config, and all of them into one Raft entry."""

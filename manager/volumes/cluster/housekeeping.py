@@ -33,7 +33,7 @@ def maintain_volume(snapshot: Snapshot, volume_id: str, pools: PoolReports, *, n
         volume = _expire_copies(volume, now)
         for expired in expired_snapshots(volume, pools.by_node[volume.node_id].volumes[volume.id].snapshot_ids):
             volume = without_snapshot(snapshot, volume, expired)
-        if _is_standby_satisfied(snapshot, volume, pools):
+        if _is_standby_up_to_date(snapshot, volume, pools):
             volume = _drop_replicas(volume)
     alerts = {problem.kind for problem in volume_problems(snapshot, volume, pools, now=now)}
     if now < pools.since + GRACE_SECONDS:
@@ -51,7 +51,7 @@ def _has_confirmed_primary(volume: ManagedVolume, pools: PoolReports, now: float
     return has_copy and now < pools.by_node[volume.node_id].received_at + GRACE_SECONDS
 
 
-def _is_standby_satisfied(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> bool:
+def _is_standby_up_to_date(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> bool:
     cluster = cluster_of(volume)
     if not standby_interval([volume]):
         return True

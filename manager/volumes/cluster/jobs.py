@@ -109,7 +109,7 @@ def standby_interval(volumes: list[ManagedVolume]) -> float:
 
 
 def _is_replicated(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """A move or a failover to the standby works on the same snapshots, so replication pauses meanwhile."""
+    """Whether replication may run. It pauses during a move or failover to the standby, which uses its snapshots."""
     operation = current_operation(snapshot, volume)
     if operation is None:
         return is_usable(volume)

@@ -95,7 +95,7 @@ def after_failure(
 def _undo_commit(
     snapshot: Snapshot, operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume, now: float
 ) -> ManagedVolume:
-    """Revert to the old copy. The destination may have activated the new one, so its epoch is never used again."""
+    """Revert to the old copy, with a new epoch, because the destination may already have activated the new copy."""
     if part.source_volume_id:
         return marked_for_removal(volume)
     reason = f"an abandoned {operation.kind.name.lower()}"

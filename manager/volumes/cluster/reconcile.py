@@ -181,7 +181,7 @@ def _check_snapshots(volume: ManagedVolume, entry: pb.PoolVolumeReport, now: flo
     known_ids = {snap.id for snap in snapshots} | {copy.id for copy in volume.copies}
     known_ids.update(job.snapshot_id for job in cluster.pending_jobs)
     unknown = sorted(filter(_ID.fullmatch, set(entry.snapshot_ids) - known_ids))
-    # Nothing shows whether a user took these, so they do not count as scheduled.
+    # A user may have taken these snapshots, so do not mark them as scheduled, which would let them expire.
     snapshots += [VolumeSnapshot(id, created_at=now) for id in unknown]
     return with_cluster(
         volume, snapshots=tuple(snapshots[: max(len(cluster.snapshots), SNAPSHOTS_MAX + SCHEDULED_SNAPSHOTS_MAX)])
