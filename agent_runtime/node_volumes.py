@@ -95,7 +95,7 @@ class NodeVolumes:
         try:
             removed = self._volumes.unlink(name)
         except NotFound:
-            self._record_removal(name)  # this also abandons a lost volume
+            self._record_removal(name)  # removing a lost volume means that its data is no longer expected
             raise
         is_named = (volume := read_volume(removed)) is None or ANONYMOUS_LABEL not in volume.labels
         await asyncio.to_thread(self._volumes.erase, removed)

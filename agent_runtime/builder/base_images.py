@@ -23,7 +23,7 @@ class BaseImages:
     def __init__(self, store: ImageStore, session: BuildSession, hold: Hold, *, always_pull: bool) -> None:
         self._store = store
         self._session = session
-        self._hold = hold
+        self._hold_layers = hold
         self._always_pull = always_pull
         self.images: dict[BaseImageRef, LocalImage] = {}
         self.blobs: dict[str, Descriptor] = {}
@@ -42,7 +42,7 @@ class BaseImages:
                 async with self._store.writer.gc_paused():
                     image = await self._find_local(base) or await self._pull(base, step)
                     self.blobs |= self._store.writer.blobs_of(image)
-                    await self._hold(tuple(image.config["rootfs"]["diff_ids"]))
+                    await self._hold_layers(tuple(image.config["rootfs"]["diff_ids"]))
             except SwarmError as error:
                 step.failure = error.message
                 raise type(error)(location.show(error.message), remedy=error.remedy) from error

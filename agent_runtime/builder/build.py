@@ -60,14 +60,14 @@ class Builder:
             bases = BaseImages(self.store, session, hold, always_pull=request.pull)
             while True:
                 configs = {base: image.config for base, image in bases.images.items()}
-                planned = await self._in_thread(partial(plan, dockerfile, options, configs))
-                if isinstance(planned, Plan):
+                build_plan = await self._in_thread(partial(plan, dockerfile, options, configs))
+                if isinstance(build_plan, Plan):
                     break
-                await bases.get(planned.images)
-            for warning in planned.warnings:
+                await bases.get(build_plan.images)
+            for warning in build_plan.warnings:
                 await session.send(warning=warning)
-            sources.needed = planned.needed
-            new_env = partial(BuildEnvironment, request, planned, session, sources)
+            sources.needed = build_plan.needed
+            new_env = partial(BuildEnvironment, request, build_plan, session, sources)
             stages = _Stages(
                 lambda tree: new_env(tree, scratch, self.directories, self.store.writer, self.parts), bases
             )
@@ -76,7 +76,7 @@ class Builder:
                 await self._export(result.stack, session, scratch)
             if request.no_image:
                 return pb.BuildResult()
-            config = image_config([*planned.stages.values()][-1].document, result)
+            config = image_config([*build_plan.stages.values()][-1].document, result)
             async with session.step("exporting to image") as progress:
                 image = await self.store.writer.add(config, names, bases.blobs)
                 progress.status(f"writing image {image.id} done")
@@ -84,7 +84,7 @@ class Builder:
                     progress.status(f"naming to {name} done")
                     self.parts.inventory.events.emit_for("image", "tag", image.id, {"name": name})
             return pb.BuildResult(
-                image_id=image.id, digest=image.digest, names=names, unused_arguments=planned.unused_arguments
+                image_id=image.id, digest=image.digest, names=names, unused_arguments=build_plan.unused_arguments
             )
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
@@ -164,7 +164,7 @@ class _Stages:
         if step.action is None:
             return after_step(result, step, result.stack, epoch)
         cached = await executor.execute(
-            step.action, result.stack, progress, description=step.written, is_cached=stage.is_cached
+            step.action, result.stack, progress, description=step.written, use_cache=stage.use_cache
         )
         return after_step(result, step, cached.stack, cached.created_at if epoch is None else epoch)
 

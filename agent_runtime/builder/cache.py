@@ -17,7 +17,7 @@ from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.clock import Clock
 from pyswarm.proto.v1 import build_pb2 as pb
 
-_COLLECTION_SECONDS = 600.0
+_GC_INTERVAL_SECONDS = 600.0
 """Minimum interval between two garbage collections."""
 
 
@@ -30,7 +30,7 @@ class BuildCache:
         self._collected_at: float | None = None
 
     async def list_records(self) -> pb.BuildCache:
-        return _message((await self._records())[0])
+        return _to_message((await self._records())[0])
 
     async def prune(self, request: pb.PruneBuildCacheRequest) -> pb.BuildCache:
         now = self._clock.now()
@@ -43,11 +43,13 @@ class BuildCache:
                 and (not request.kinds or record.kind in request.kinds)
             )
 
-        return _message(await self._remove(lambda records: select_for_prune(records, is_prunable, request.keep_bytes)))
+        return _to_message(
+            await self._remove(lambda records: select_for_prune(records, is_prunable, request.keep_bytes))
+        )
 
     async def collect(self) -> None:
         """Remove what exceeds the cache's limits, unless a collection ran recently."""
-        if self._collected_at is None or self._clock.monotonic() - self._collected_at >= _COLLECTION_SECONDS:
+        if self._collected_at is None or self._clock.monotonic() - self._collected_at >= _GC_INTERVAL_SECONDS:
             self._collected_at = self._clock.monotonic()
             disk = os.statvfs(self._directories.scratches)
             total, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
@@ -111,7 +113,7 @@ def _record_id(chain: str) -> str:
     return chain.removeprefix("sha256:")[:ID_LENGTH]
 
 
-def _message(records: Sequence[Record]) -> pb.BuildCache:
+def _to_message(records: Sequence[Record]) -> pb.BuildCache:
     names = ("id", "kind", "description", "size_bytes", "created_at", "used_at", "is_in_use", "is_shared")
     newest_first = sorted(records, key=lambda record: -record.used_at)
     return pb.BuildCache(records=[pb.BuildCacheRecord(**{n: getattr(r, n) for n in names}) for r in newest_first])

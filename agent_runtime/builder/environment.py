@@ -16,7 +16,7 @@ from pyswarm.proto.v1 import build_pb2 as pb
 
 @dataclass(frozen=True)
 class BuildEnvironment:
-    """`tree` waits until the files of a stage or a context are available."""
+    """What a build's steps share. `tree` returns the files of a stage or context, waiting until they are available."""
 
     request: pb.BuildRequest
     plan: Plan

@@ -22,20 +22,20 @@ _MAX_DESCRIPTION_LENGTH = 500
 
 
 class StepExecutor:
-    """Belongs to one build; `step_locks` are shared by the whole daemon."""
+    """Executes the steps of one build. `step_locks` are shared by all builds of the daemon."""
 
     def __init__(self, build: BuildEnvironment, hold: Hold, step_locks: KeyedLocks) -> None:
         self._build = build
-        self._hold = hold
+        self._hold_layers = hold
         self._step_locks = step_locks
-        self._holds = build.image_writer.holds
+        self._step_cache = build.image_writer.holds
         self._layer_writer = LayerWriter(build.image_writer, hold, build.plan.epoch)
         self._runner = Runner(build)
         self._built_keys: set[str] = set()
         """Keys of the steps that this build has executed itself. They are reused even when the cache is disabled."""
 
     async def execute(
-        self, action: Action, parent: Stack, progress: StepProgress, *, description: str, is_cached: bool
+        self, action: Action, parent: Stack, progress: StepProgress, *, description: str, use_cache: bool
     ) -> CachedStep:
         """Return the layers after a step, and when the step was executed."""
         is_linked = isinstance(action, Copy) and action.is_linked
@@ -44,12 +44,12 @@ class StepExecutor:
         # If the source stages are unchanged, so are the files copied from them, and those need not be read.
         identities = [tree.identity for tree in trees]
         quick_keys = [make_key(identities)] if trees and all(identities) else []
-        cached = await self._lookup(quick_keys[0], is_cached) if quick_keys else None
+        cached = await self._lookup(quick_keys[0], use_cache) if quick_keys else None
         progress.is_cached = True
         if cached is None:
             key = make_key(await run_to_completion(digest_inputs, takes_long=True) if trees else [])
             async with self._step_locks[key]:
-                cached = await self._lookup(key, is_cached)
+                cached = await self._lookup(key, use_cache)
                 if cached is None:
                     progress.is_cached = False
                     stack = await self._layer_writer.write(() if is_linked else parent, write)
@@ -61,7 +61,7 @@ class StepExecutor:
             cached = CachedStep(
                 await self._layer_writer.rebase(cached.stack, parent), cached.description, cached.created_at
             )
-            if self._holds.use(digest(cached.stack)) is None:
+            if self._step_cache.use(digest(cached.stack)) is None:
                 self._store(digest(cached.stack), cached)
         return cached
 
@@ -81,15 +81,17 @@ class StepExecutor:
             return [source.tree for source in sources], partial(source_digests, sources, action, scratch), write
         return [], list, partial(_in_thread, partial(write_directory, action, layers, scratch))
 
-    async def _lookup(self, key: str, is_cached: bool) -> CachedStep | None:
-        cached = self._holds.use(key) if is_cached or key in self._built_keys else None
+    async def _lookup(self, key: str, use_cache: bool) -> CachedStep | None:
+        cached = self._step_cache.use(key) if use_cache or key in self._built_keys else None
         is_complete = (
-            cached and await self._hold(cached.stack) and self._build.image_writer.layers.recipes.has(cached.stack[-1])
+            cached
+            and await self._hold_layers(cached.stack)
+            and self._build.image_writer.layers.recipes.has(cached.stack[-1])
         )
         return cached if is_complete else None
 
     def _store(self, key: str, cached: CachedStep) -> None:
-        self._holds.write(key, cached)
+        self._step_cache.write(key, cached)
         self._built_keys.add(key)
 
 

@@ -27,12 +27,12 @@ Write = Callable[[Path], Awaitable[Collection[str] | None]]
 
 
 class LayerWriter:
-    """Modification times in new layers are clamped to `latest`."""
+    """Modification times in new layers are clamped to `max_mtime`."""
 
-    def __init__(self, writer: ImageWriter, hold: Hold, latest: int | None = None) -> None:
+    def __init__(self, writer: ImageWriter, hold: Hold, max_mtime: int | None = None) -> None:
         self._writer = writer
-        self._hold = hold
-        self._max_mtime = latest
+        self._hold_layers = hold
+        self._max_mtime = max_mtime
 
     async def write(self, parent: Stack, write: Write) -> Stack:
         """Add the directory that `write` creates to the stack as a layer, in place. Raises OSError, SwarmError."""
@@ -46,7 +46,7 @@ class LayerWriter:
 
             stack = (*parent, await _pack(staged, chunks))
             # A step that runs again often produces the same layer as before, in which case nothing needs to be synced.
-            if not (await self._hold(stack) and self._writer.layers.recipes.has(stack[-1])):
+            if not (await self._hold_layers(stack) and self._writer.layers.recipes.has(stack[-1])):
                 await run_to_completion(staged.sync, takes_long=True)
                 await run_to_completion(partial(staged.commit, stack[-1], chain_ids(stack)[-1], ()))
             return stack
@@ -56,7 +56,7 @@ class LayerWriter:
     async def rebase(self, layer: Stack, parent: Stack) -> Stack:
         """Stack `layer`, which has no parent and no whiteouts, on `parent`. Its files are hard-linked, not copied."""
         stack = (*parent, *layer)
-        if await self._hold(stack):
+        if await self._hold_layers(stack):
             return stack
         staged = self._writer.layers.begin()
         try:
@@ -71,7 +71,7 @@ class LayerWriter:
         """Return the stack plus one layer from a possibly compressed tar. Raises BadLayer, ResourceExhausted."""
         with archive.open("rb") as file:
             stack = (*parent, await run_to_completion(partial(diff_id_of, file), takes_long=True))
-        await self._hold(stack)
+        await self._hold_layers(stack)
         *lower, chain = chain_ids(stack)
         await run_to_completion(partial(self._writer.layers.unpack, archive, stack[-1], chain, lower), takes_long=True)
         return stack

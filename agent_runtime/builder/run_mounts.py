@@ -52,8 +52,8 @@ class RunMounts:
         if self._build.request.shm_bytes and all(item.target != "/dev/shm" for item in self.mounts):
             self._add_detached("/dev/shm", partial(_tmpfs, self._build.request.shm_bytes), is_writable=True)
 
-    async def _add(self, mounted: ResolvedMount, tree: Tree | None) -> None:
-        mount = mounted.mount
+    async def _add(self, resolved: ResolvedMount, tree: Tree | None) -> None:
+        mount = resolved.mount
         if mount.kind == "cache":
             self._bind(await self._cache(mount, tree), mount.target, is_writable=mount.is_writable)
         elif mount.kind == "tmpfs":
@@ -106,7 +106,7 @@ class RunMounts:
         if tree is not None:
             with opened(tree, self._build.scratch) as root, closing_descriptor(os.open(files, DIRECTORY)) as new:
                 if not copy_directory(root, mount.source, new):
-                    raise NotFound(f'"{mount.source}": not found', remedy=f"Is it in {mount.origin}?")
+                    raise NotFound(f'"{mount.source}": not found', remedy=f"Check that it exists in {mount.origin}.")
         fill(directory, files)
 
     async def _secret(self, mount: RunMount) -> None:

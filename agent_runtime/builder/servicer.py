@@ -27,7 +27,7 @@ log = get_logger(__name__)
 
 
 class BuilderService(build_pb2_grpc.BuilderServicer):
-    """`tasks` is the parent of running builds."""
+    """Serves the Builder RPCs. Builds run in the task group `tasks`."""
 
     def __init__(
         self, directory: Path, parts: RuntimeComponents, updater: ContainerUpdater, tasks: asyncio.TaskGroup

@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb
 
 ANSWER_SECONDS = 600.0
-"""The client may first have to scan many files, or wait for a passphrase."""
+"""Timeout for a reply. It is long because the client may have to scan many files or prompt for a passphrase."""
 _MAX_QUEUED_OUTPUTS, _MAX_QUEUED_ANSWERS = 64, 4
 
 

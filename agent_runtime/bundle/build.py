@@ -55,8 +55,8 @@ class HostInfo(msgspec.Struct, frozen=True):
     """Facts about this host that a container's spec depends on.
 
     `capabilities` (the bounding set), `nofile_hard` and `oom_score_adj` are the daemon's own values; containers inherit
-    the last. `init_program` is the path of the init binary, or "" if it was not built. `containers` and `volumes` are
-    the directories that hold them.
+    its `oom_score_adj`. `init_program` is the path of the init binary, or "" if it was not built. `containers` and
+    `volumes` are the directories in which containers and volumes are stored.
     """
 
     capabilities: frozenset[str]

@@ -26,7 +26,7 @@ from pyswarm.agent_runtime.kernel.cgroups.limits import (
 
 
 class CurrentLimits(NamedTuple):
-    """A cgroup's current limits, which affect how others are written. Defaults are a new cgroup's; -1 is no limit."""
+    """A cgroup's current limits, which affect how new ones are written. Defaults match a new cgroup; -1: no limit."""
 
     memory: int = -1
     memory_and_swap: int = -1

@@ -93,10 +93,10 @@ def compile_container(
     if spec.process.args[0] == defaults.INIT_PATH:
         # Otherwise a signal that arrives before the init blocks it is lost, and a stop would time out.
         block_signals(w)
-    hold = PARENT_BARRIER if is_held else None
+    barrier = PARENT_BARRIER if is_held else None
     if "go" in handover:
-        hold = StartBarrier(handover.slot("sync"), handover.slot("go"))
-    exec_process(w, spec.process, cwd=cwd, seccomp=seccomp, preserved=preserved, hold=hold)
+        barrier = StartBarrier(handover.slot("sync"), handover.slot("go"))
+    exec_process(w, spec.process, cwd=cwd, seccomp=seccomp, preserved=preserved, barrier=barrier)
     return w.finish()
 
 
@@ -108,16 +108,16 @@ def _assemble_rootfs(
     w.call("umask", 0, label="clear the umask")
     rootfs = initial_mounts.attach(w, handover.slot("rootfs"))
     mounts = [(f"mounts[{index}]", mount) for index, mount in enumerate(spec.mounts)]
-    masked_after = initial_mounts.mounts_before_masking(spec.mounts)
+    mask_index = initial_mounts.mounts_before_masking(spec.mounts)
     mount_writer = MountWriter(w, rootfs, handover, initial_mounts, is_directory)
-    for name, mount in mounts[:masked_after]:
+    for name, mount in mounts[:mask_index]:
         mount_writer.write(name, mount)
     _sysctls(w, rootfs, spec, handover)
     _device_nodes(w, rootfs, spec, handover)
-    if masked_after < len(mounts):
+    if mask_index < len(mounts):
         _mask_paths(w, rootfs, spec, initial_mounts)
     own_dev = rootfs.dev
-    for name, mount in mounts[masked_after:]:
+    for name, mount in mounts[mask_index:]:
         mount_writer.write(name, mount)
     for name in handover.all_of("file"):
         rootfs.bind_over(name.removeprefix("file "), handover.slot(name))
@@ -133,7 +133,7 @@ def _assemble_rootfs(
         w.field = "hooks"
         terminals.sync_with_parent(w, handover.slot("sync"), terminals.HOOKS)
     mount_writer.finish()
-    if masked_after == len(mounts):
+    if mask_index == len(mounts):
         _mask_paths(w, rootfs, spec, initial_mounts)
     return rootfs, cwd
 

@@ -80,7 +80,7 @@ def compile_join(
         w.call("openat2", root, path, w.block(how), len(how), label="open a terminal", save=master)
         take_terminal(w, process, master, w.new_slot())
         sync_with_parent(w, handover.sync, CONSOLE)
-    exec_process(w, process, cwd=cwd, seccomp=seccomp, preserved=preserved, hold=StartBarrier(handover.sync, None))
+    exec_process(w, process, cwd=cwd, seccomp=seccomp, preserved=preserved, barrier=StartBarrier(handover.sync, None))
     return w.finish()
 
 

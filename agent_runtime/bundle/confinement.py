@@ -42,7 +42,7 @@ def apply_confinement(
         names = tuple(sorted(all_capabilities))
         process = replace(process, capabilities=Capabilities(bounding=names, effective=names, permitted=names))
         linux = replace(linux, masked_paths=(), readonly_paths=())
-        mounts = _writable(mounts, all_cgroups)
+        mounts = _with_writable_sys(mounts, all_cgroups)
     elif settings.own_paths:
         linux = replace(linux, masked_paths=settings.masked_paths, readonly_paths=settings.read_only_paths)
     if settings.apparmor != UNCONFINED:
@@ -50,7 +50,7 @@ def apply_confinement(
     return replace(spec, linux=linux, process=process, mounts=_with_shared_memory(mounts, settings))
 
 
-def _writable(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[Mount, ...]:
+def _with_writable_sys(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[Mount, ...]:
     """A privileged container may write to /sys and create cgroups below its own, in every hierarchy."""
     remaining = [
         replace(mount, options=tuple(option for option in mount.options if option != "ro"))

@@ -59,7 +59,7 @@ class StartBarrier:
 
 
 PARENT_BARRIER = StartBarrier(REPORT_SLOT, GATE_SLOT)
-"""Wait on the start barrier a second time. A missing program is then reported by execve, as it is without the wait."""
+"""The barrier of the daemon's held containers. With it, execve reports a missing program, as in a cold start."""
 
 
 @dataclass(frozen=True)
@@ -103,14 +103,14 @@ def apply_apparmor_profile(w: Writer, process: Process) -> None:
 
 
 def exec_process(
-    w: Writer, process: Process, *, cwd: Slot, seccomp: Filter, preserved: int = 0, hold: StartBarrier | None = None
+    w: Writer, process: Process, *, cwd: Slot, seccomp: Filter, preserved: int = 0, barrier: StartBarrier | None = None
 ) -> None:
     """Execute `process`. The standard streams must be set up and the root entered already.
 
     `preserved` descriptors after the standard streams stay open. Rlimits that only the host's root may set must have
     been set by the parent.
     """
-    if hold is not None and hold.go is not None and not hold.is_released_by_parent:
+    if barrier is not None and barrier.go is not None and not barrier.is_released_by_parent:
         _find_program(w, process, cwd)  # opens a file, so it must precede a low RLIMIT_NOFILE
     w.field = "process.rlimits"
     for limit in process.rlimits:
@@ -130,16 +130,16 @@ def exec_process(
     w.field, first = "process", 3 + preserved
     w.call("dup3", REPORT_SLOT, first, os.O_CLOEXEC, label="keep the report pipe", save=REPORT_SLOT)
     next_descriptor = first + 1
-    if hold is not None:
-        for source in dict.fromkeys((hold.ready, hold.go)):
+    if barrier is not None:
+        for source in dict.fromkeys((barrier.ready, barrier.go)):
             if source is not None and source != REPORT_SLOT:
                 w.call("dup3", source, next_descriptor, os.O_CLOEXEC, label="keep a pipe", save=source)
                 next_descriptor += 1
     w.call("close_range", next_descriptor, 0xFFFFFFFF, 0, label="close descriptors")
-    if hold is None or hold.go is None:
-        _install_seccomp(w, process, seccomp, hold if seccomp.listener else None)
+    if barrier is None or barrier.go is None:
+        _install_seccomp(w, process, seccomp, barrier if seccomp.listener else None)
     else:
-        _wait(w, process, seccomp, hold, hold.go)
+        _wait(w, process, seccomp, barrier, barrier.go)
     _execute(w, process)
 
 
@@ -157,21 +157,21 @@ def _find_program(w: Writer, process: Process, cwd: Slot) -> None:
         w.call("openat", cwd, paths[0], flags, 0, label=FIND_LABEL, tolerated=((errno.ENOTDIR, 0),))
 
 
-def _wait(w: Writer, process: Process, seccomp: Filter, hold: StartBarrier, go: Slot) -> None:
-    if not hold.is_released_by_parent:
+def _wait(w: Writer, process: Process, seccomp: Filter, barrier: StartBarrier, go: Slot) -> None:
+    if not barrier.is_released_by_parent:
         w.call("prctl", n.PR_SET_PDEATHSIG, 0, 0, 0, 0, label="clear the parent-death signal")
-    filter_first = _filters_before_wait(process, seccomp, hold)
+    filter_first = _filters_before_wait(process, seccomp, barrier)
     if filter_first:
-        _install_seccomp(w, process, seccomp, hold)
-    w.call("write", hold.ready, w.block(READY), 1, label="report that the container is created")
+        _install_seccomp(w, process, seccomp, barrier)
+    w.call("write", barrier.ready, w.block(READY), 1, label="report that the container is created")
     w.call("read", go, w.block(bytes(8)), 1, label=WAIT_LABEL, min_result=1)
     if not filter_first:
         _install_seccomp(w, process, seccomp, None)
 
 
-def _filters_before_wait(process: Process, seccomp: Filter, hold: StartBarrier) -> bool:
+def _filters_before_wait(process: Process, seccomp: Filter, barrier: StartBarrier) -> bool:
     """Whether to install the filter before the wait. The daemon's filter always allows the remaining calls."""
-    return hold.is_released_by_parent or bool(_syscalls_for_wait(process, listener=seccomp.listener))
+    return barrier.is_released_by_parent or bool(_syscalls_for_wait(process, listener=seccomp.listener))
 
 
 def syscalls_required_by_start(process: Process, *, listener: bool) -> tuple[str, ...]:
@@ -229,8 +229,8 @@ def _set_capabilities(w: Writer, process: Process, *extra: str) -> None:
     w.call("capset", header, w.block(words), label="set capabilities")
 
 
-def _install_seccomp(w: Writer, process: Process, seccomp: Filter, hold: StartBarrier | None) -> None:
-    """Pass `hold` for a child that waits with the filter installed; it then drops CAP_SYS_ADMIN first."""
+def _install_seccomp(w: Writer, process: Process, seccomp: Filter, barrier: StartBarrier | None) -> None:
+    """Pass `barrier` for a child that waits with the filter installed; it then drops CAP_SYS_ADMIN first."""
     if not seccomp.code:
         return
     w.field = "linux.seccomp"
@@ -239,10 +239,10 @@ def _install_seccomp(w: Writer, process: Process, seccomp: Filter, hold: StartBa
     w.pointer(program, 8, code)
     flags = seccomp.flags | (n.SECCOMP_FILTER_FLAG_NEW_LISTENER if seccomp.listener else 0)
     w.call("seccomp", n.SECCOMP_SET_MODE_FILTER, flags, program, label="install the seccomp filter")
-    if seccomp.listener and hold is not None:
-        w.call("write", hold.ready, w.block(LISTENER), 1, label="announce the seccomp listener")
-        w.call("read", hold.ready, w.block(bytes(8)), 1, label="hand over the seccomp listener")
-    if hold is not None and not process.no_new_privileges:
+    if seccomp.listener and barrier is not None:
+        w.call("write", barrier.ready, w.block(LISTENER), 1, label="announce the seccomp listener")
+        w.call("read", barrier.ready, w.block(bytes(8)), 1, label="hand over the seccomp listener")
+    if barrier is not None and not process.no_new_privileges:
         _set_capabilities(w, process)
 
 

@@ -42,7 +42,7 @@ class Handover:
 
 def daemon_handover(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence[str] = ()) -> Handover:
     """Return the daemon's descriptors. The spawner finds the first three by position, and keeps the output open."""
-    names = ["rootfs", "stdout", "stderr", *_of_spec(spec, cgroup_files)]
+    names = ["rootfs", "stdout", "stderr", *_common_names(spec, cgroup_files)]
     names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_mounted_by_daemon(spec, mount)]
     names += [f"file {path}" for path in files]
     names += ["stdin"] if has_stdin else ()
@@ -51,14 +51,14 @@ def daemon_handover(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Se
 
 
 def cli_handover(spec: Spec, *, cgroup_files: int, in_user_namespace: bool = False) -> Handover:
-    """Return the OCI CLI's descriptors. `in_user_namespace`: the CLI itself runs in a user namespace."""
-    names = ["rootfs", "report", "go", "sync", *_of_spec(spec, cgroup_files)]
+    """Return the OCI CLI's descriptors. Set `in_user_namespace` if the CLI itself runs in a user namespace."""
+    names = ["rootfs", "report", "go", "sync", *_common_names(spec, cgroup_files)]
     if in_user_namespace or is_in_user_namespace(spec):
         names += [f"device {device.path}" for device in devices(spec)]
     return Handover(tuple(names))
 
 
-def _of_spec(spec: Spec, cgroup_files: int) -> list[str]:
+def _common_names(spec: Spec, cgroup_files: int) -> list[str]:
     return [
         *(f"cgroup {index}" for index in range(cgroup_files)),
         *(f"namespace {ns.type}" for ns in spec.linux.namespaces if ns.path and ns.type != "pid"),

@@ -27,7 +27,7 @@ class MountWriter:
         self._rootfs = rootfs
         self._handover = handover
         self._initial_mounts = initial_mounts
-        self._is_directory = is_directory
+        self._directory_mounts = is_directory
         self._read_only: list[tuple[str, Slot, str]] = []
         self.ptys: Slot | None = None
 
@@ -35,7 +35,7 @@ class MountWriter:
         """Write the mount for the config.json field `name`."""
         self._w.field, target = name, mount.destination.rstrip("/")
         if name in self._handover:
-            self._rootfs.bind(mount, self._handover.slot(name), name in self._is_directory)
+            self._rootfs.bind(mount, self._handover.slot(name), name in self._directory_mounts)
             if target == "/dev":
                 self._rootfs.dev = None
         elif "remount" in mount_options.parse(mount.options).own:

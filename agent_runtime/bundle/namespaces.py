@@ -67,7 +67,6 @@ def set_names(w: Writer, spec: Spec) -> None:
 
 
 def _loopback_up(w: Writer) -> None:
-    """Bring up the loopback interface of a new network namespace."""
     socket = w.new_slot()
     w.call("socket", 2, 2 | os.O_CLOEXEC, 0, label="open a socket", save=socket)
     request = w.block(struct.pack("=16sH22x", b"lo", 1 | 0x40))  # IFF_UP | IFF_RUNNING

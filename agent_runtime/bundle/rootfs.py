@@ -20,8 +20,8 @@ from pyswarm.agent_runtime.kernel.program_format import open_how
 
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 _NO_LINKS = _IN_ROOT | n.RESOLVE_NO_SYMLINKS
-_BOTH_EMPTY = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
-_EMPTY = ("ro", "nosuid", "nodev", "noexec", "size=0")
+_EMPTY_PATHS = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
+_EMPTY_TMPFS_OPTIONS = ("ro", "nosuid", "nodev", "noexec", "size=0")
 _NO_ATTRIBUTES, _READ_ONLY = Attributes(), Attributes(n.MOUNT_ATTR_RDONLY)
 _KERNEL_TREES = ("/proc", "/sys", "/dev")
 """These must be at their real paths, not behind a symlink of the image."""
@@ -45,7 +45,7 @@ def with_links_followed(spec: Spec, follow: Callable[[str], str]) -> Spec:
 
 
 class RootfsWriter:
-    """Appends to a program; `proc` and `dev` are the slots of those mounts once they are attached."""
+    """Appends rootfs steps to a program. `proc` and `dev` are the slots of /proc and /dev once they are mounted."""
 
     def __init__(self, w: Writer, root: Slot) -> None:
         self._w = w
@@ -93,7 +93,7 @@ class RootfsWriter:
         label = f"mount {mount.type} on {mount.destination}"
         attached = self.detached_mount(mount.type, mount.options, label, source=mount.source)
         target = self.directory(mount.destination, resolve=resolve)
-        self._w.call("move_mount", attached, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+        self._w.call("move_mount", attached, self._empty, target, self._empty, _EMPTY_PATHS, label=label)
         self._propagate(attached, mount_options.parse(mount.options).propagation, label)
         return attached
 
@@ -145,7 +145,7 @@ class RootfsWriter:
         """Attach a detached bind mount, whose options are already applied. Creates the target if it is missing."""
         target = self.directory(mount.destination) if is_directory else self.file(mount.destination)
         label = f"mount {mount.source or 'the requested source'} on {mount.destination}"
-        self._w.call("move_mount", source, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+        self._w.call("move_mount", source, self._empty, target, self._empty, _EMPTY_PATHS, label=label)
         propagation = mount_options.parse(mount.options).propagation
         if propagation is not None:
             self._requested_propagation.append((source, propagation, label))
@@ -161,7 +161,7 @@ class RootfsWriter:
         self._open(relative, os.O_CREAT | os.O_WRONLY, _IN_ROOT, label, created, mode=0o644, tolerated=unwritable)
         w.call("close", created, label=label)
         self._open(relative, flags, _IN_ROOT, label, target)
-        w.call("move_mount", source, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+        w.call("move_mount", source, self._empty, target, self._empty, _EMPTY_PATHS, label=label)
 
     def directory(self, path: str, *, resolve: int = _IN_ROOT) -> Slot:
         """Open a directory of the rootfs, making it and its parents if they are missing."""
@@ -222,7 +222,7 @@ class RootfsWriter:
         label, target, clone = "make /dev/console", self.file("/dev/console"), self._w.new_slot()
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH
         self._w.call("open_tree", terminal, self._empty, flags, label=label, save=clone)
-        self._w.call("move_mount", clone, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+        self._w.call("move_mount", clone, self._empty, target, self._empty, _EMPTY_PATHS, label=label)
 
     def share(self, directory: Slot, mount: Mount) -> Slot:
         """Bind-mount a subdirectory of a mounted tmpfs, instead of mounting a separate tmpfs."""
@@ -258,16 +258,16 @@ class RootfsWriter:
             label, mask = f"hide {path}", w.new_slot()
             target = self._open_mask_target(path, label, file_calls=2)
             w.call("open_tree", self.dev, null, clone, label=label, save=mask)
-            w.call("move_mount", mask, self._empty, target, self._empty, _BOTH_EMPTY, label=label, skip=2)
+            w.call("move_mount", mask, self._empty, target, self._empty, _EMPTY_PATHS, label=label, skip=2)
             w.call("open_tree", n.AT_FDCWD, empty, clone, label=label, save=mask)
-            w.call("move_mount", mask, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+            w.call("move_mount", mask, self._empty, target, self._empty, _EMPTY_PATHS, label=label)
 
     def attach_here(self) -> Slot:
         """Attach an empty file system, and the rootfs over it, to the working directory, which is the rootfs directory
         on the host. Needs no permission to look up a path. Returns the slot of the empty file system.
         """
-        w, here = self._w, (n.AT_FDCWD, self._empty, _BOTH_EMPTY)
-        empty = self.detached_mount("tmpfs", _EMPTY, "make an empty file system")
+        w, here = self._w, (n.AT_FDCWD, self._empty, _EMPTY_PATHS)
+        empty = self.detached_mount("tmpfs", _EMPTY_TMPFS_OPTIONS, "make an empty file system")
         w.call("move_mount", empty, self._empty, *here, label="make an empty file system")
         w.call("move_mount", self._root, self._empty, *here, label="attach the rootfs")
         return empty
@@ -279,9 +279,9 @@ class RootfsWriter:
         for path, null in masks.items():
             label, mask = f"hide {path}", w.new_slot()
             target = self._open_mask_target(path, label, file_calls=1)
-            w.call("move_mount", null, self._empty, target, self._empty, _BOTH_EMPTY, label=label, skip=2)
+            w.call("move_mount", null, self._empty, target, self._empty, _EMPTY_PATHS, label=label, skip=2)
             w.call("open_tree", empty, self._empty, flags, label=label, save=mask)
-            w.call("move_mount", mask, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+            w.call("move_mount", mask, self._empty, target, self._empty, _EMPTY_PATHS, label=label)
 
     def _open_mask_target(self, path: str, label: str, *, file_calls: int) -> Slot:
         """Open a path that is to be masked.
@@ -306,7 +306,7 @@ class RootfsWriter:
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH | n.AT_RECURSIVE
         w.call("open_tree", target, self._empty, flags, label=label, save=copy)
         self._set_attributes(copy, label, _READ_ONLY, recursive=True)
-        w.call("move_mount", copy, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+        w.call("move_mount", copy, self._empty, target, self._empty, _EMPTY_PATHS, label=label)
 
     def _set_attributes(
         self,

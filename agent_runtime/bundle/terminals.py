@@ -12,17 +12,17 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program import Slot, Writer
 
 HOOKS, CONSOLE = b"H", b"C"
-"""Bytes that a child writes to `sync` when it waits for its parent; the others are LISTENER and READY."""
+"""Messages that a child writes to `sync` to have its parent run the hooks or fetch the terminal."""
 CONSOLE_MASTER = 900
 """The child's descriptor of the terminal's master, for the parent to fetch."""
 
 
-def open_terminal(w: Writer, rootfs: RootfsWriter, process: Process, sync: Slot, terminals: Slot | None) -> None:
+def open_terminal(w: Writer, rootfs: RootfsWriter, process: Process, sync: Slot, devpts_slot: Slot | None) -> None:
     """Open a terminal inside the container, and use it for the standard streams and /dev/console."""
     w.field = "process.terminal"
     master, slave = w.new_slot(), w.new_slot()
     flags = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
-    devpts = terminals if terminals is not None else rootfs.directory("/dev/pts")
+    devpts = devpts_slot if devpts_slot is not None else rootfs.directory("/dev/pts")
     w.call("openat", devpts, w.text("ptmx"), flags, 0, label="open a terminal", save=master)
     take_terminal(w, process, master, slave)
     rootfs.bind_console(slave)

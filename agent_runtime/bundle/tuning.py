@@ -21,12 +21,12 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import Tuning
 
 
-def resources_of(tuning: Tuning, numbers: Mapping[str, tuple[int, int]]) -> Resources:
-    """Return all resources other than the limits. `numbers` maps each block device's path to (major, minor)."""
+def resources_of(tuning: Tuning, device_numbers: Mapping[str, tuple[int, int]]) -> Resources:
+    """Return all resources other than the limits. `device_numbers` maps each block device's path to (major, minor)."""
 
     def rates(field: str) -> tuple[ThrottleDevice, ...]:
         limits = ((device.path, getattr(device, field)) for device in tuning.device_limits)
-        return tuple(ThrottleDevice(*numbers[path], rate) for path, rate in limits if rate)
+        return tuple(ThrottleDevice(*device_numbers[path], rate) for path, rate in limits if rate)
 
     return Resources(
         memory=MemoryLimit(
@@ -45,7 +45,9 @@ def resources_of(tuning: Tuning, numbers: Mapping[str, tuple[int, int]]) -> Reso
         ),
         block_io=BlockIO(
             weight=tuning.blkio_weight,
-            weight_device=tuple(WeightDevice(*numbers[e.path], e.weight) for e in tuning.device_limits if e.weight),
+            weight_device=tuple(
+                WeightDevice(*device_numbers[e.path], e.weight) for e in tuning.device_limits if e.weight
+            ),
             throttle_read_bps_device=rates("read_bytes"),
             throttle_write_bps_device=rates("written_bytes"),
             throttle_read_iops_device=rates("reads"),
@@ -74,7 +76,7 @@ def updated(old: Tuning, update: Tuning) -> Tuning:
 
 
 def check_kernel(tuning: Tuning, missing: Collection[str], available: Mapping[str, str]) -> None:
-    """Raise InvalidArgument, in Docker's words, for unsupported settings. `available`: this host's cpus and mems."""
+    """Raise Docker's InvalidArgument for unsupported settings. `available` holds this host's cpuset cpus and mems."""
     if (tuning.cpu_realtime_runtime_us or tuning.cpu_realtime_period_us) and kernel_support.REAL_TIME in missing:
         raise InvalidArgument(
             "Your kernel does not support CPU real-time scheduler",

@@ -18,11 +18,11 @@ class ResolvedUser:
     home: str
 
 
-def resolve(user_spec: str, passwd: str, group: str, added: Sequence[str] = ()) -> ResolvedUser:
+def resolve(user_spec: str, passwd: str, group: str, extra_groups: Sequence[str] = ()) -> ResolvedUser:
     """Return the IDs, additional groups and home directory of `user_spec`: "", `name`, `uid`, `name:group`, `uid:gid`.
 
-    `added` are further groups. A name must exist in the image; a number need not. An empty side of the colon counts as
-    not given: `${UID}:${GID}` often expands to `1000:`, since shells do not export GID. Raises InvalidArgument.
+    A name must exist in the image; a number need not. An empty side of the colon counts as not given: `${UID}:${GID}`
+    often expands to `1000:`, since shells do not export GID. Raises InvalidArgument.
     """
     name, _, group_name = user_spec.partition(":")
     entry = _find(_rows(passwd, 4), name or "0")
@@ -36,7 +36,7 @@ def resolve(user_spec: str, passwd: str, group: str, added: Sequence[str] = ()) 
             remedy="Specify a user that exists in the image, or a numeric UID.",
         )
     groups = list(_rows(group, 3))
-    extra_gids = {_group(name, groups) for name in added}
+    extra_gids = {_group(name, groups) for name in extra_groups}
     if group_name:
         gid = _group(group_name, groups)
     else:
@@ -111,8 +111,8 @@ def _find(rows: Iterable[list[str]], name_or_id: str) -> list[str] | None:
     return by_id
 
 
-def _number(text: str, what: str) -> int:
+def _number(text: str, kind: str) -> int:
     number = whole_number(text, maximum=LARGEST_ID)
     if number is None:
-        raise InvalidArgument(f"{what} {text} is out of range", remedy=f"Use a number up to {LARGEST_ID}.")
+        raise InvalidArgument(f"{kind} {text} is out of range", remedy=f"Use a number up to {LARGEST_ID}.")
     return number

@@ -54,8 +54,8 @@ def validate(spec: Spec) -> None:
             reject(field, f"is longer than {_MAX_NAME_BYTES} bytes")
         if name and "uts" not in kinds:
             reject(field, "cannot be set without a private uts namespace")
-    _mounts(spec)
-    _hooks(spec)
+    _validate_mounts(spec)
+    _validate_hooks(spec)
 
 
 def validate_process(process: Process, *, at: str = "process") -> None:
@@ -71,13 +71,13 @@ def validate_process(process: Process, *, at: str = "process") -> None:
     for field, value in (("uid", user.uid), ("gid", user.gid), *_indexed("additionalGids", user.additional_gids)):
         number(f"{at}.user.{field}", value, 0, LARGEST_ID)
     number(f"{at}.user.umask", user.umask, 0, 0o777)
-    _rlimits(process, at)
+    _validate_rlimits(process, at)
     if process.oom_score_adj is not None:
         number(f"{at}.oomScoreAdj", process.oom_score_adj, -1000, 1000)
     if process.console_size is not None:
         number(f"{at}.consoleSize.height", process.console_size.height, 0, 65535)
         number(f"{at}.consoleSize.width", process.console_size.width, 0, 65535)
-    _priorities(process, at)
+    _validate_priorities(process, at)
     text(f"{at}.apparmorProfile", process.apparmor_profile)
     # Ignoring it would silently run the container with less protection than requested.
     if process.selinux_label:
@@ -99,10 +99,10 @@ def grantable(sets: Capabilities, available: frozenset[str]) -> tuple[Capabiliti
     return Capabilities(**granted), [f"the capability {cap} cannot be granted here and is ignored" for cap in missing]
 
 
-def _rlimits(process: Process, at: str) -> None:
+def _validate_rlimits(process: Process, prefix: str) -> None:
     types: set[str] = set()
     for index, limit in enumerate(process.rlimits):
-        field = f"{at}.rlimits[{index}]"
+        field = f"{prefix}.rlimits[{index}]"
         if limit.type not in RLIMIT_NUMBERS:
             reject(f"{field}.type", f"unknown rlimit {limit.type!r}")
         if limit.type in types:
@@ -114,22 +114,22 @@ def _rlimits(process: Process, at: str) -> None:
             reject(f"{field}.soft", "is above the hard limit")
 
 
-def _priorities(process: Process, at: str) -> None:
+def _validate_priorities(process: Process, prefix: str) -> None:
     if process.io_priority is not None:
-        one_of(f"{at}.ioPriority.class", process.io_priority.level, IO_CLASSES)
-        number(f"{at}.ioPriority.priority", process.io_priority.priority, 0, 7)
+        one_of(f"{prefix}.ioPriority.class", process.io_priority.level, IO_CLASSES)
+        number(f"{prefix}.ioPriority.priority", process.io_priority.priority, 0, 7)
     scheduler = process.scheduler
     if scheduler is not None:
-        one_of(f"{at}.scheduler.policy", scheduler.policy, SCHEDULER_POLICIES)
+        one_of(f"{prefix}.scheduler.policy", scheduler.policy, SCHEDULER_POLICIES)
         for index, flag in enumerate(scheduler.flags):
-            one_of(f"{at}.scheduler.flags[{index}]", flag, SCHEDULER_FLAGS)
-        number(f"{at}.scheduler.nice", scheduler.nice, -20, 19)
-        number(f"{at}.scheduler.priority", scheduler.priority, 0, 99)
+            one_of(f"{prefix}.scheduler.flags[{index}]", flag, SCHEDULER_FLAGS)
+        number(f"{prefix}.scheduler.nice", scheduler.nice, -20, 19)
+        number(f"{prefix}.scheduler.priority", scheduler.priority, 0, 99)
         for field in ("runtime", "deadline", "period"):
-            number(f"{at}.scheduler.{field}", getattr(scheduler, field), 0, _U64)
+            number(f"{prefix}.scheduler.{field}", getattr(scheduler, field), 0, _U64)
 
 
-def _mounts(spec: Spec) -> None:
+def _validate_mounts(spec: Spec) -> None:
     for index, mount in enumerate(spec.mounts):
         field = f"mounts[{index}]"
         text(f"{field}.destination", mount.destination, empty=False)
@@ -154,7 +154,7 @@ def _mounts(spec: Spec) -> None:
             reject(f"{field}.options", "idmap needs uidMappings, of the mount or of linux")
 
 
-def _hooks(spec: Spec) -> None:
+def _validate_hooks(spec: Spec) -> None:
     wire_names = {f.name: f.encode_name for f in msgspec.structs.fields(spec.hooks)}
     for name, wire_name in wire_names.items():
         for index, hook in enumerate(getattr(spec.hooks, name)):

@@ -25,7 +25,7 @@ _IPC_SYSCTLS = frozenset({
 _MAX_MAPPINGS = 340
 _MAX_SYSCALL_NAMES = 4096
 _NOTIFY = "SCMP_ACT_NOTIFY"
-_DENYING = frozenset({
+_DENY_ACTIONS = frozenset({
     "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_ACT_KILL_THREAD", "SCMP_ACT_TRAP", "SCMP_ACT_ERRNO",
 })  # fmt: skip
 _WRITE_NOTIFY_PROBLEM = (
@@ -36,11 +36,11 @@ _WRITE_NOTIFY_PROBLEM = (
 def validate_linux(spec: Spec) -> None:
     """Raise InvalidConfig for the first invalid field in `linux`."""
     linux = spec.linux
-    _namespaces(linux)
-    _devices(linux)
+    _validate_namespaces(linux)
+    _validate_devices(linux)
     kinds = {namespace.type for namespace in linux.namespaces}
     for key, value in linux.sysctl.items():
-        _sysctl(key, value, kinds)
+        _validate_sysctl(key, value, kinds)
     for name, paths in (("maskedPaths", linux.masked_paths), ("readonlyPaths", linux.readonly_paths)):
         for index, path in enumerate(paths):
             absolute(f"linux.{name}[{index}]", path)
@@ -62,11 +62,11 @@ def validate_linux(spec: Spec) -> None:
         reject("linux.mountLabel", "is not supported: remove it")
     validate_resources(linux.resources)
     if linux.seccomp is not None:
-        _seccomp(linux.seccomp)
+        _validate_seccomp(linux.seccomp)
         _check_filter_allows_start(linux.seccomp, spec.process)
 
 
-def _namespaces(linux: Linux) -> None:
+def _validate_namespaces(linux: Linux) -> None:
     by_type: dict[str, str] = {}
     for index, namespace in enumerate(linux.namespaces):
         field = f"linux.namespaces[{index}]"
@@ -104,7 +104,7 @@ def validate_mappings(field: str, mappings: tuple[IdMapping, ...]) -> None:
         number(f"{field}[{index}].size", mapping.size, 1, _U32)
 
 
-def _devices(linux: Linux) -> None:
+def _validate_devices(linux: Linux) -> None:
     paths: set[str] = set()
     for index, device in enumerate(linux.devices):
         field = f"linux.devices[{index}]"
@@ -120,7 +120,7 @@ def _devices(linux: Linux) -> None:
         number(f"{field}.gid", device.gid, 0, LARGEST_ID)
 
 
-def _sysctl(key: str, value: str, kinds: set[str]) -> None:
+def _validate_sysctl(key: str, value: str, kinds: set[str]) -> None:
     """Allow only sysctls of one of the container's namespaces; any other would change the whole host."""
     field, dotted = f"linux.sysctl.{key}", key.replace("/", ".")
     text(field, value)
@@ -173,7 +173,7 @@ def validate_resources(resources: Resources, *, at: str = "linux.resources") -> 
             reject(f"{at}.unified.{key}", "is not a cgroup file name")
 
 
-def _seccomp(seccomp: Seccomp) -> None:
+def _validate_seccomp(seccomp: Seccomp) -> None:
     one_of("linux.seccomp.defaultAction", seccomp.default_action, SECCOMP_ACTIONS)
     if seccomp.default_action == _NOTIFY:
         reject("linux.seccomp.defaultAction", _WRITE_NOTIFY_PROBLEM)
@@ -219,6 +219,6 @@ def _check_filter_allows_start(seccomp: Seccomp, process: Process) -> None:
 def _denies(seccomp: Seccomp, name: str) -> bool:
     """Whether a call fails whatever its arguments are."""
     rules = [rule for rule in seccomp.syscalls if name in rule.names]
-    if any(rule.action not in _DENYING for rule in rules):
+    if any(rule.action not in _DENY_ACTIONS for rule in rules):
         return False
-    return seccomp.default_action in _DENYING or any(not rule.args for rule in rules)
+    return seccomp.default_action in _DENY_ACTIONS or any(not rule.args for rule in rules)

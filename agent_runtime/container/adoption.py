@@ -70,7 +70,7 @@ class Adoption:
         if not entry.freeze_marker.exists():
             return
         try:
-            with suppress(FileNotFoundError):  # it has ended
+            with suppress(FileNotFoundError):  # the container has exited
                 self._cgroups.freeze(entry.record.id, frozen=False)
             entry.freeze_marker.unlink()
         except OSError as error:

@@ -32,7 +32,7 @@ class AppArmorProfiles:
         self._daemon_profile = confining_profile(host.label_of("self")) if self.is_enabled else ""
         self._lock = threading.Lock()
         self._has_loaded = False
-        """Until this daemon has loaded the profile, the kernel may have another release's version of it."""
+        """Whether this daemon has loaded the profile. Until then, the kernel may have another release's version."""
         self._load_failure: AppArmorObstacle | None = None
         self._retry_at = 0.0
         self._logged_obstacle: AppArmorObstacle | None = None

@@ -13,7 +13,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 
 class StateChange(Struct, frozen=True):
-    """A change's fields are fields of the record, and hold their new values."""
+    """Base class of state changes. Each field holds the new value of the record's field of the same name."""
 
     def apply_to(self, record: ContainerRecord) -> ContainerRecord:
         return replace(record, **{name: getattr(self, name) for name in self.__struct_fields__})
@@ -39,7 +39,7 @@ class HasExited(StateChange, frozen=True):
 
     exited: Exited
     paused: bool = False
-    """An `Unpaused` that follows the exit is ignored."""
+    """Cleared here, because an `Unpaused` change that arrives after the exit is ignored."""
 
 
 class Ended(StateChange, frozen=True):
@@ -106,6 +106,4 @@ class LimitsUpdated(StateChange, frozen=True):
 
 
 class HealthChecked(StateChange, frozen=True):
-    """A health check result was reported."""
-
     health: pb.ContainerHealth

@@ -37,12 +37,12 @@ from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _TASK_CONFIG_SOURCE = "the service's spec"
-_NOT_STARTED = 128
+_START_FAILED_EXIT_CODE = 128
 """Docker's exit code for a start that failed before the program was looked up."""
 
 
 class Containers:
-    """Background work runs in `tasks`, which must outlive every call."""
+    """Container lifecycle operations. Background work runs in `tasks`, which must outlive every call."""
 
     def __init__(
         self,
@@ -131,7 +131,7 @@ class Containers:
 
     async def _create(self, container_id: str, config: pb.ContainerConfig) -> Entry:
         merged = with_default_log_driver(config, self._default_log_driver)
-        may_differ = merged is not config or config.restartable or config.keeps_volumes or config.volumes_from
+        is_config_modified = merged is not config or config.restartable or config.keeps_volumes or config.volumes_from
         image = await self._images.resolve(config.image)
         self._inventory.recently_used_images.add(image.id)
         created = Created(
@@ -139,7 +139,7 @@ class Containers:
             image_id=image.id,
             layers=tuple(str(layer) for layer in image.layers),
             image=dict(image.config.get("config") or {}),
-            request=fingerprint(config) if may_differ else "",
+            request=fingerprint(config) if is_config_modified else "",
         )
         record = self._persistent_volumes.with_resolved_mounts(ContainerRecord(container_id, merged, created))
         spec = self._spec_of(container_id, record.config, created.image)
@@ -234,7 +234,7 @@ class Containers:
             if entry.record.config.restartable and action_for(entry.record, Request.START) is Action.LAUNCH:
                 await transitions.prepare_next_run(self._inventory, entry, None)
                 transitions.record_failed_start(
-                    self._inventory, entry, ContainerOutcome(_NOT_STARTED, self._clock.now(), error=reason)
+                    self._inventory, entry, ContainerOutcome(_START_FAILED_EXIT_CODE, self._clock.now(), error=reason)
                 )
 
         return await self._locks.run_locked(container_id, fail)

@@ -53,7 +53,7 @@ class FileCopier:
     async def read(self, request: pb.FileRequest) -> AsyncGenerator[bytes]:
         """Yield a tar archive of a file or a directory tree. Raises NotFound, FailedPrecondition."""
         async with self._root(request.id) as root:
-            with closing(_in_chunks(_packed(root, request))) as chunks, _translate_errors(request.id, request.path):
+            with closing(_rechunk(_tar_chunks(root, request))) as chunks, _translate_errors(request.id, request.path):
                 while chunk := await run_to_completion(partial(next, chunks, b"")):
                     yield chunk
 
@@ -184,7 +184,7 @@ def _as_text(path: str) -> str:
     return os.fsencode(path).decode(errors="replace")
 
 
-def _packed(root: int, request: pb.FileRequest) -> Iterator[bytes]:
+def _tar_chunks(root: int, request: pb.FileRequest) -> Iterator[bytes]:
     kernel_devices = _kernel_tree_devices(root)
     item = _open(root, request.path, follow=request.follow)
     try:
@@ -207,7 +207,7 @@ def _kernel_tree_devices(root: int) -> set[int]:
     return devices - {os.fstat(root).st_dev}
 
 
-def _in_chunks(parts: Iterator[bytes]) -> Generator[bytes]:
+def _rechunk(parts: Iterator[bytes]) -> Generator[bytes]:
     buffer = bytearray()
     for part in parts:
         buffer += part

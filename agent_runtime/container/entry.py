@@ -76,14 +76,13 @@ class Entry:
         self.is_stopping = False
         """This run has been sent its stop signal."""
         self.unpause_count = 0
-        """Lets the code that froze the container detect that it was unpaused in the meantime."""
+        """Counts unpauses, so that code that has frozen the container can detect an unpause in the meantime."""
         self._output: Pump | None = None
         self._serialized_cache: tuple[ContainerRecord, bytes] | None = None
         self.terminal_recovery: asyncio.Task[None] | None = None
         """The task that fetches the container's terminal from the spawner after a daemon restart."""
 
     def reset_for_next_run(self) -> None:
-        """Prepare for the next run of a restartable container."""
         if self.ended.is_set():
             self.ended, self.cleaned = asyncio.Event(), asyncio.Event()
         self.stop_reason, self.terminal_recovery, self.is_stopping = "", None, False

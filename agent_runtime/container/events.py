@@ -26,7 +26,7 @@ KINDS = ("", "image", "volume", "network", "builder", "daemon")
 
 
 class _Event(NamedTuple):
-    """Most events have no subscriber, so the message is built only on delivery."""
+    """A recorded event. Most events have no subscriber, so the protobuf message is built only on delivery."""
 
     action: str
     actor: ContainerRecord | str

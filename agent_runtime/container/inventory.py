@@ -80,7 +80,6 @@ class Inventory:
         return transition.action
 
     def drop(self, entry: Entry) -> None:
-        """Forget a removed container."""
         del self._entries[entry.record.id]
         self._watchers.publish(entry.record, removed=True)
         self.events.emit("destroy", entry.record)
@@ -134,7 +133,6 @@ class Watchers:
         self._subscriptions: set[_Subscription] = set()
 
     def publish(self, record: ContainerRecord, *, removed: bool = False) -> None:
-        """Notify subscribers that a container has changed or was removed."""
         if self._subscriptions:
             container = record.to_message(removed=removed)
             for subscription in self._subscriptions:

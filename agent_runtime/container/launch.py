@@ -1,7 +1,7 @@
 """Launch a container's main process: prepare and hold it at creation, then start it; or do both in one cold start.
 
 A created container is *held*: its process is fully set up (namespaces, mounts, cgroup, privileges, seccomp) and waits
-just before execve on a start barrier (a pipe, called the gate), which `start` releases. The held process is not
+just before execve on a start barrier (a pipe), which `start` releases. The held process is not
 recorded on disk, and exits if the spawner or the daemon that created it exits. In that case, or if the container could
 not be held, `start` does all the work and reports any errors.
 
@@ -152,7 +152,7 @@ class Launcher:
 
     async def _start_held(self, entry: Entry, held: HeldProcess) -> Started | None:
         """Start a held container; return None if its child has died."""
-        assert held.gate is not None, "a held process has a gate"
+        assert held.gate is not None, "a held process has a start barrier"
         container_id, entry.held = entry.record.id, None
         started_at = self._clock.now()
         with closing(held.gate):

@@ -149,7 +149,7 @@ _STILL_RUNNING = Refusal("container {} is running", "Stop it first, or remove it
 _PAUSED = Refusal("container {} is paused", "Unpause it first.")
 _ALREADY_PAUSED = Refusal("container {} is paused already", "Unpause it.")
 _NOT_PAUSED = Refusal("container {} is not paused", "Pause it first.")
-_NO_LIMITS = Refusal("container {} has ended", "The limits of an exited container cannot be updated.")
+_HAS_ENDED = Refusal("container {} has ended", "The limits of an exited container cannot be updated.")
 _ALREADY_RAN = Refusal("container {} has already run", "Create a new one: this container cannot be restarted.")
 _ATTACH_STOPPED = Refusal("you cannot attach to a stopped container", "Start it first.")
 _ATTACH_PAUSED = Refusal("you cannot attach to a paused container", "Unpause it first.")
@@ -164,13 +164,13 @@ _COLUMNS = {
 }
 
 REQUEST_ACTIONS: Mapping[Request, tuple[Action | Refusal, ...]] = {
-    # ............ CREATED, RUNNING, PAUSED, ENDING, STOPPED
+    # Columns: CREATED, RUNNING, PAUSED, ENDING, STOPPED
     Request.START: (Action.LAUNCH, Action.NOTHING, Action.NOTHING, Action.NOTHING, _ALREADY_RAN),
     Request.STOP: (Action.NOTHING, Action.END, Action.END, Action.END, Action.NOTHING),
     Request.SIGNAL: (_NOT_RUNNING, Action.ACT, Action.ACT, Action.ACT, _NOT_RUNNING),
     Request.PAUSE: (_NOT_RUNNING, Action.ACT, _ALREADY_PAUSED, _NOT_RUNNING, _NOT_RUNNING),
     Request.UNPAUSE: (_NOT_PAUSED, _NOT_PAUSED, Action.ACT, _NOT_PAUSED, _NOT_PAUSED),
-    Request.LIMIT: (Action.ACT, Action.ACT, Action.ACT, _NO_LIMITS, _NO_LIMITS),
+    Request.LIMIT: (Action.ACT, Action.ACT, Action.ACT, _HAS_ENDED, _HAS_ENDED),
     Request.CHECK: (_NOT_RUNNING, Action.ACT, Action.ACT, Action.ACT, _NOT_RUNNING),
     Request.JOIN: (_NOT_RUNNING, Action.ACT, _PAUSED, _NOT_RUNNING, _NOT_RUNNING),
     Request.ATTACH: (_ATTACH_STOPPED, Action.ACT, _ATTACH_PAUSED, Action.ACT, _ATTACH_STOPPED),
@@ -183,7 +183,7 @@ REQUEST_ACTIONS: Mapping[Request, tuple[Action | Refusal, ...]] = {
 _RESTARTABLE_REQUEST_ACTIONS: Mapping[Request, tuple[Action | Refusal, ...]] = {
     **REQUEST_ACTIONS,
     Request.START: (Action.LAUNCH, Action.NOTHING, Action.NOTHING, Action.NOTHING, Action.LAUNCH),
-    Request.LIMIT: (Action.ACT, Action.ACT, Action.ACT, _NO_LIMITS, Action.ACT),
+    Request.LIMIT: (Action.ACT, Action.ACT, Action.ACT, _HAS_ENDED, Action.ACT),
     Request.ATTACH: (Action.ACT, Action.ACT, _ATTACH_PAUSED, Action.ACT, Action.ACT),
 }
 """The same for a restartable container."""

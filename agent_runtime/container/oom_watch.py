@@ -21,7 +21,7 @@ OomCallback = Callable[[str, int], None]
 """Called with a container's id and how many of its processes were killed so far."""
 
 WATCH_DELAY_SECONDS = 0.2
-"""Delay between a container's start and its watch. Short-lived containers cost nothing; they are checked at exit."""
+"""Delay before a new container is watched. Short-lived containers are never watched, only checked at exit."""
 RECHECK_DELAYS_SECONDS = (0.005, 0.02, 0.1, 0.5, 2.0)
 """Delays between checks after a v1 OOM notification: the kill takes some time, and may turn out to be unnecessary."""
 REPORT_INTERVAL_SECONDS = 1.0

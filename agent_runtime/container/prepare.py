@@ -122,7 +122,7 @@ class Preparer:
 
     def check_volumes(self, config: pb.ContainerConfig) -> None:
         """Raise FailedPrecondition if a volume is sealed, or has moved away. Call with the container's lock held."""
-        # Such a container's volumes were created and synced with it, and cannot be removed before it.
+        # The volumes of a durable `keeps_volumes` container were synced when it was created, and outlive it.
         must_exist = config.keeps_volumes and not config.volatile
         for mount in config.mounts:
             if mount.type == types.VOLUME and mount.source:

@@ -51,7 +51,7 @@ class ExitRecord(msgspec.Struct, frozen=True):
 
 
 class Exited(msgspec.Struct, frozen=True):
-    """The main process's exit: the spawner's record or just the wait status. If neither is set, check the disk."""
+    """The main process's exit: the spawner's record or just the wait status. With neither, exit.json is read."""
 
     record: ExitRecord | None = None
     status: int | None = None
@@ -101,7 +101,6 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     """The tuning set by the latest update; None if that of the request still applies."""
     paused: bool = False
     oom_kills: int = 0
-    """The number of OOM kills detected so far."""
     health: pb.ContainerHealth | None = None
     """The last reported health; None if the container has no health check."""
     previous_run: PreviousRun | None = None
@@ -128,7 +127,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
 
     @property
     def last_run(self) -> PreviousRun | None:
-        """Return what the next run will store as its previous run. The container must not be running."""
+        """Return the most recent run, to be stored as `previous_run`. The container must not be running."""
         if self.outcome is None or (self.previous_run is not None and self.process is None):
             return self.previous_run
         return PreviousRun(self.started_at, self.outcome)

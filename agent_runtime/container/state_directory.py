@@ -3,9 +3,9 @@
     <containers>/<id>/
         config.pb            the request
         container.json       what was fixed at creation
-        process.json         written by the spawner: it was cloned
-        exit.json            written by the spawner: it exited
-        outcome.json         written by the daemon: its outcome as reported; nothing changes afterwards
+        process.json         written by the spawner when it clones the process
+        exit.json            written by the spawner when the process exits
+        outcome.json         the final outcome, written by the daemon
         limits.pb            updated limits
         tuning.pb            updated tuning
         oom-kills            how many OOM kills were reported
@@ -59,7 +59,7 @@ _TUNING_FILE = "tuning.pb"
 
 
 class ProcessRecord(msgspec.Struct, frozen=True):
-    """The spawner's record of cloning the container. `machine`: common.procfs.machine_identity()."""
+    """The spawner's record of the container's process. `machine` is the host's `machine_identity()` at that time."""
 
     pid: int
     start_ticks: int

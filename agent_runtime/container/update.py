@@ -32,7 +32,7 @@ class ContainerUpdater:
         self._state = preparer.state
 
     async def pause(self, container_id: str) -> pb.Container:
-        """Freeze every process of a running container; returns when all are frozen."""
+        """Freeze every process of a running container, and return once all are frozen."""
 
         async def pause(entry: Entry) -> None:
             action_for(entry.record, Request.PAUSE)

@@ -44,7 +44,7 @@ class Catalogue:
         self._content = content
         self._layers = layers
         self._info: dict[str, ImageInfo] = {}
-        """Keyed by manifest digest."""
+        """Cached image metadata, keyed by manifest digest."""
         self._sizes: dict[str, int] = {}
         """Total size of each layer's files, by chain id."""
         self.references = References(directory / "images.json", self.is_complete)
@@ -200,15 +200,15 @@ class Catalogue:
 
         With `by_any_name`, also include repositories that such an image is only tagged with.
         """
-        counts = Counter[ImageReference]()
+        match_counts = Counter[ImageReference]()
         for digest, names in self.references.by_digest().items():
             count = len({*self.info(digest).blobs} & {*blobs})
             eligible = [name for name in names if by_any_name or "@" in name]
             for name in (*eligible, *self.references.origins.of(digest).digests) if count else ():
                 reference = parse_reference(name)
                 repository = ImageReference(reference.registry, reference.repository)
-                counts[repository] = max(counts[repository], count)
-        return sorted(counts, key=lambda repository: (-counts[repository], repository.name))
+                match_counts[repository] = max(match_counts[repository], count)
+        return sorted(match_counts, key=lambda repository: (-match_counts[repository], repository.name))
 
     def compressed_blobs(self, diff_ids: Collection[str]) -> dict[str, list[Descriptor]]:
         """Return the compressed blobs of these layers in registries, according to the manifests of all local images."""

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class ImageDocuments:
-    """`index` is empty if the image is named by its manifest. `nested_indexes` lie between the two."""
+    """An image's JSON documents. `index` is empty if it has none; `nested_indexes` lead from it to the manifest."""
 
     index: bytes
     manifest: bytes

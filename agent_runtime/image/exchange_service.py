@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
-    """`serves`: whether this node's settings allow peers to read from it."""
+    """Serves the LayerExchange RPCs. `serves` is false if this node's settings forbid peers to read from it."""
 
     def __init__(self, exchange: Callable[[], "Exchange"], *, serves: bool) -> None:
         self._exchange = exchange

@@ -36,7 +36,6 @@ class ImageOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
 
 _UNKNOWN = ImageOrigin()
 _USED_AT_RESOLUTION_SECONDS = 3600.0
-"""Granularity with which an image's last use is recorded."""
 
 
 class Origins:

@@ -24,7 +24,7 @@ KEEPALIVE_SECONDS = 1.0
 
 
 class Spool:
-    """Segments are named `prefix` plus a number. `on_size` gets the archive's size whenever it grows.
+    """A layer's archive on disk, in segment files named `prefix` plus a number. `on_size` is called as it grows.
 
     Readers may be used in threads; everything else belongs to the event loop.
     """
@@ -67,7 +67,6 @@ class Spool:
         return written
 
     def finish(self) -> None:
-        """Mark the archive as complete."""
         self._is_complete = True
         self._changed.set()
 

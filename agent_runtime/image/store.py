@@ -55,7 +55,7 @@ T = TypeVar("T")
 
 
 class ImageStore:
-    """One per daemon. Its methods may run concurrently."""
+    """The node's images. There is one store per daemon, and its methods may run concurrently."""
 
     def __init__(
         self,

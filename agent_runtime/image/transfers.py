@@ -21,7 +21,7 @@ REPORT_SECONDS = 0.2
 
 @dataclass(frozen=True)
 class TransferState:
-    """The current window began at `window_at`, when `window_bytes` had been received."""
+    """Progress of a transfer. Its speed is measured since `window_at`, when `window_bytes` had been received."""
 
     source: str
     window_at: float

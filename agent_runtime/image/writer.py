@@ -37,7 +37,7 @@ def image_name(text: str) -> str:
 
 @dataclass(frozen=True)
 class ImageWriter:
-    """`gc_paused` waits for a running garbage collection and blocks new ones; `collect` runs one."""
+    """Creates images. `gc_paused` waits for a running garbage collection and blocks new ones; `collect` runs one."""
 
     content: ContentStore
     layers: LayerStore

@@ -175,43 +175,43 @@ def _clone(
     release_at_once: bool,
     others_from: int = 0,
 ) -> Child:
-    gate_read, gate_write = os.pipe2(os.O_CLOEXEC)
+    barrier_read, barrier_write = os.pipe2(os.O_CLOEXEC)
     report_read, report_write = (end.detach() for end in socket.socketpair())
     try:
         if release_at_once:
-            os.write(gate_write, b"1")
+            os.write(barrier_write, b"1")
         if native:
             cgroup = -1 if into_cgroup is None else into_cgroup
             pid = _executor.clone(
-                program, descriptors, cgroup, gate_read, gate_write, report_write, shares_memory, others_from
+                program, descriptors, cgroup, barrier_read, barrier_write, report_write, shares_memory, others_from
             )
         else:
             loaded = LoadedProgram(program)
-            pid = _clone_in_python(loaded, descriptors, into_cgroup, gate_read, gate_write, report_write)
+            pid = _clone_in_python(loaded, descriptors, into_cgroup, barrier_read, barrier_write, report_write)
     except BaseException:
-        os.close(gate_write)
+        os.close(barrier_write)
         os.close(report_read)
         raise
     finally:
-        os.close(gate_read)
+        os.close(barrier_read)
         os.close(report_write)
-    return Child(pid, gate_write, report_read)
+    return Child(pid, barrier_write, report_read)
 
 
 def _clone_in_python(
     program: LoadedProgram,
     descriptors: list[int],
     into_cgroup: int | None,
-    gate_read: int,
-    gate_write: int,
+    barrier_read: int,
+    barrier_write: int,
     report_write: int,
 ) -> int:
     slots = [*descriptors, *([-1] * (max(program.slot_count, FIRST_SAVED_SLOT) - len(descriptors)))]
-    slots[REPORT_INDEX], slots[GATE_INDEX] = report_write, gate_read
+    slots[REPORT_INDEX], slots[GATE_INDEX] = report_write, barrier_read
     failure = ctypes.create_string_buffer(FAILURE.size)
     failure_address = ctypes.addressof(failure)
-    gate_byte = ctypes.create_string_buffer(1)
-    gate_address = ctypes.addressof(gate_byte)
+    barrier_byte = ctypes.create_string_buffer(1)
+    barrier_address = ctypes.addressof(barrier_byte)
     # struct clone_args: flags pidfd child_tid parent_tid exit_signal stack stack_size tls set_tid set_tid_size cgroup
     flags = program.clone_flags | (0 if into_cgroup is None else n.CLONE_INTO_CGROUP)
     arguments = ctypes.create_string_buffer(struct.pack("=11Q", flags, 0, 0, 0, _SIGCHLD, *[0] * 5, into_cgroup or 0))
@@ -219,9 +219,9 @@ def _clone_in_python(
     pid = int(_syscall(n.SYS["clone3"], address, 88, 0, 0, 0, 0))
     clone_errno = ctypes.get_errno()
     if pid == 0:
-        _syscall(n.SYS["close"], gate_write, 0, 0, 0, 0, 0)
+        _syscall(n.SYS["close"], barrier_write, 0, 0, 0, 0, 0)
         # The parent releases the barrier once it has recorded our PID. EOF means that it died before doing so.
-        if _syscall(n.SYS["read"], gate_read, gate_address, 1, 0, 0, 0) != 1:
+        if _syscall(n.SYS["read"], barrier_read, barrier_address, 1, 0, 0, 0) != 1:
             _syscall(n.SYS["exit_group"], 125, 0, 0, 0, 0, 0)
         index, errno = _run(program.calls, slots)
         FAILURE.pack_into(failure, 0, index, errno)

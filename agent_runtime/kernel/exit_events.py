@@ -30,7 +30,7 @@ _ONLY_EXITS: Final = ((0x20, 0, 0, _EVENT_AT), (0x15, 0, 1, socket.htonl(_EXIT))
 
 
 class ExitEvents:
-    """Raises OSError if the connector is missing or unavailable in our namespaces."""
+    """A subscription to exit events. Raises OSError if the connector is missing or unavailable in our namespaces."""
 
     def __init__(self) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, _NETLINK_CONNECTOR)

@@ -20,7 +20,7 @@ OVERFLOWED = -1
 
 
 class Inotify:
-    """`descriptor` is non-blocking and closed on exec."""
+    """An inotify instance. `descriptor` is non-blocking and closed on exec."""
 
     def __init__(self) -> None:
         self.descriptor = syscalls.syscall("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)

@@ -1,6 +1,6 @@
 """System call numbers and flag values, as the kernel's headers name them.
 
-Only what this package calls. Numbers above 423 are the same on every architecture. Standard library only: the
+Lists only the calls in use. Numbers above 423 are the same on every architecture. Standard library only: the
 spawner imports it without site-packages.
 """
 

@@ -10,7 +10,7 @@ relocation table for the pointers inside that block.
     pointer  u32 offset of the pointer in the data, u32 offset that it points to
 
 Descriptors are stored in numbered slots. Those passed by the daemon start at 0, and those that operations save start at
-`FIRST_SAVED_SLOT`. The two slots before that hold the start barrier's pipe (the gate), for a child that waits on it a
+`FIRST_SAVED_SLOT`. The two slots before that hold the start barrier's pipe, for a child that waits on it a
 second time, and the pipe on which the child reports a failure.
 """
 

@@ -72,7 +72,7 @@ def _without_empty(value: Any) -> Any:
 
 
 def features() -> dict[str, Any]:
-    """Return the features object of the specification."""
+    """Return the OCI specification's features object."""
     return {
         "ociVersionMin": "1.0.0",
         "ociVersionMax": runtime_spec.OCI_VERSION,

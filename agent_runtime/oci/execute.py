@@ -46,7 +46,7 @@ _NAMESPACES = {
 
 @dataclass(frozen=True)
 class ExecOptions:
-    """`process_file` replaces the whole process configuration, except for what the command line overrides."""
+    """Options of `exec`. `process_file` replaces the process configuration, except where other options override it."""
 
     args: tuple[str, ...]
     process_file: str = ""
@@ -189,7 +189,7 @@ def _join(
         close_later(os.open(directory / "tasks", os.O_WRONLY | os.O_CLOEXEC)) for directory in directories.values()
     ]
     seccomp: Filter = seccomp_filter(spec.linux.seccomp, root.filters)
-    flags = _foreign_namespaces(container.pid)
+    flags = _namespaces_to_join(container.pid)
     handover = JoinHandover(len(files))
     program = compile_join(process, handover, namespaces=flags, seccomp=seccomp, preserved=options.preserved)
     cgroup_fd = close_later(os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) if clone_cgroup else None
@@ -227,7 +227,7 @@ def _join(
     return child.pid
 
 
-def _foreign_namespaces(pid: int) -> int:
+def _namespaces_to_join(pid: int) -> int:
     """Return the clone flags of the namespaces that a process does not share with us."""
     flags = 0
     for name, flag in _NAMESPACES.items():

@@ -50,7 +50,7 @@ class Child:
 def clone(
     spec: Spec, program: Program, descriptors: Sequence[int], clone_cgroup: Path | None, stack: ExitStack
 ) -> Child:
-    """Clone the child, which waits until a byte is written to its start pipe (`gate`). The working directory must be
+    """Clone the child, which waits until a byte is written to its start barrier. The working directory must be
     the rootfs. Raises OSError.
     """
     cgroup_fd = None
@@ -96,7 +96,7 @@ def _time_namespace(spec: Spec) -> ExitStack:
 
 
 def set_id_maps_and_oom_score(child: Child, spec: Spec) -> None:
-    """Set the child's ID maps and OOM score while it waits on its start pipe. Both need root on the host."""
+    """Set the child's ID maps and OOM score while it waits on its start barrier. Both need root on the host."""
     has_user_namespace = any(ns.type == "user" and not ns.path for ns in spec.linux.namespaces)
     if has_user_namespace:
         try:

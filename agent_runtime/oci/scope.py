@@ -31,7 +31,7 @@ _CPUSET_PROPERTIES = {"cpuset.cpus": "AllowedCPUs", "cpuset.mems": "AllowedMemor
 
 @dataclass(frozen=True)
 class Scope:
-    """If `user_instance` is set, the scope belongs to the calling user's systemd instance."""
+    """A systemd scope. If `user_instance` is set, it belongs to the calling user's systemd instance."""
 
     name: str
     slice: str

@@ -24,7 +24,7 @@ _SPACE_CHECK_BYTES = 32 << 20
 
 
 async def create_first_copy(pool: Pool, volume: pb.JobVolume, local: Volumes, exclusion: ContainerExclusion) -> None:
-    """Raises Unavailable while a running container mounts the `local` volume."""
+    """Create the volume's first copy. Raises Unavailable while a running container mounts the `local` volume."""
     local.check_unsealed(volume.name)
     await pool.on_disk(f"create volume {volume.name}", _check_name_is_free, await pool.volumes(), volume)
     async with exclusion.without_containers([volume.name]):

@@ -28,11 +28,11 @@ from pyswarm.proto.errors import FailedPrecondition
 _RECORD_XATTR = "user.pyswarm"
 """Unlike a file, an attribute can be written when the pool has no space left for data."""
 UNFINISHED: Final = ".new-"
-"""The name prefix of a snapshot while the other snapshots that are taken with it are not complete yet."""
+"""The name prefix of a snapshot until all snapshots of its group are complete."""
 
 
 class VolumeRecord(Struct, frozen=True):
-    """`epoch` is the latest epoch granted to this node. `sealed_by` is the operation that sealed the active copy."""
+    """A volume's state on this node. `epoch` is the latest one granted here; `sealed_by` is an operation's ID."""
 
     name: str = ""
     active_copy_id: str = ""
@@ -44,7 +44,7 @@ class VolumeRecord(Struct, frozen=True):
 
 @dataclass(frozen=True)
 class VolumeDirectory:
-    """Methods that take an id raise InvalidArgument unless it is safe as a file name."""
+    """A volume's directory. Methods that take an id raise InvalidArgument unless it is safe as a file name."""
 
     path: Path
 

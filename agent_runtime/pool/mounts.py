@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class PoolMounts:
-    """`dedicated_mount` is the setting `volumes.pool`. `tasks` owns the pool's monitors."""
+    """Mounts cluster volumes. `dedicated_mount` is the setting `volumes.pool`; `tasks` owns the pool's monitors."""
 
     def __init__(
         self, local: Volumes, tasks: asyncio.TaskGroup, *, runtime_directory: Path, links: Path, dedicated_mount: str

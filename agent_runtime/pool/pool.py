@@ -38,7 +38,7 @@ _THREADS_MAX = 32
 
 
 class Pool:
-    """The constructor does no I/O. `tasks` owns the monitors. Methods raise SwarmError instead of OSError."""
+    """The node's btrfs pool, opened on first use. `tasks` owns its monitors. Methods raise SwarmError, not OSError."""
 
     def __init__(self, storage: PoolStorage, tasks: asyncio.TaskGroup) -> None:
         self.storage = storage
@@ -51,12 +51,12 @@ class Pool:
         self._is_closed = False
         self._reserved_bytes = 0
         self._monitors: list[asyncio.Task[None]] = []
-        self._opening, self._growing, self._creating = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
+        self._open_lock, self._grow_lock, self._create_lock = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
         self._locks = KeyedLocks()
 
     async def open(self, *, create: bool = False) -> bool:
         """Mount the pool if necessary, and return whether the node has one."""
-        async with self._opening:
+        async with self._open_lock:
             if exists := await self.on_disk("open the volume pool", self._open, create):
                 self.start_monitors()
             return exists
@@ -98,7 +98,7 @@ class Pool:
         if create:
             check_volume_name(volume.name)
             await self.open(create=True)
-            async with self._creating:
+            async with self._create_lock:
                 await self.on_disk(f"create volume {volume.name}", directory.create, volume.name)
         elif await self.find(directory.volume_id) is None:
             raise NotFound(
@@ -117,17 +117,17 @@ class Pool:
 
     async def ensure_space(self, extra_bytes: int = 0) -> None:
         """Grow an open pool so that `extra_bytes` are free besides the reservations. Raises ResourceExhausted."""
-        async with self._growing:
+        async with self._grow_lock:
             await self.on_disk("grow the volume pool", self._ensure_space, extra_bytes)
 
     async def ensure_metadata_space(self) -> None:
         """Grow the pool if btrfs lacks metadata space. Call before operations that must succeed in a full pool."""
         if await self.open():
-            async with self._growing:
+            async with self._grow_lock:
                 await self.on_disk("grow the volume pool", self.storage.grow_for_metadata)
 
     async def update_reservations(self) -> None:
-        async with self._growing:
+        async with self._grow_lock:
             self._reserved_bytes = await self.on_disk("read the volume pool", reserved_bytes, await self.volumes())
 
     @asynccontextmanager

@@ -46,7 +46,7 @@ class Controller:
 
 
 class ContainerCaps:
-    """`caps` has the cap of `memory` and of `pids`, or UNLIMITED. `limits_of` returns a container's own limits."""
+    """Enforces `caps`, the total `memory` and `pids` (or UNLIMITED). `limits_of` returns a container's own limits."""
 
     def __init__(self, cgroups: Cgroups, caps: Mapping[str, int], limits_of: Callable[[str], Limits | None]) -> None:
         self._cgroups, self._caps, self._limits_of = cgroups, caps, limits_of

@@ -25,7 +25,7 @@ OOM_SCORE_ADJ: Final = -500
 CPU_WEIGHT: Final = 1000
 """Ten times the default weight, which all containers share. `pyswarmd.service` sets the same weight and OOM score."""
 
-_UNMANAGED = re.compile(r"/|/init|/user\.slice(/user-\d+\.slice(/session-\w+\.scope)?)?").fullmatch
+_is_default_cgroup = re.compile(r"/|/init|/user\.slice(/user-\d+\.slice(/session-\w+\.scope)?)?").fullmatch
 """Matches the cgroups in which a process lands by default. `Cgroups.enable_controllers` creates `/init`."""
 
 
@@ -112,7 +112,7 @@ def may_be_moved(proc_cgroup: str, *, controller: str) -> bool:
     entries = [line.split(":", 2)[1:] for line in proc_cgroup.splitlines()]
     if any(path.endswith(".service") for controllers, path in entries if controllers in ("", "name=systemd")):
         return False
-    return any(_UNMANAGED(path) for controllers, path in entries if controller in controllers.split(","))
+    return any(_is_default_cgroup(path) for controllers, path in entries if controller in controllers.split(","))
 
 
 def _cgroups_of(pid: int) -> str:

@@ -37,7 +37,7 @@ class Freeze:
     pause_seconds: float = 0.0
 
 
-class _Paused(NamedTuple):
+class _PauseState(NamedTuple):
     """A container's `unpause_count` when the freeze began, and whether the freeze paused it rather than a user."""
 
     unpause_count: int
@@ -65,7 +65,7 @@ class VolumeFreezer:
         """
         names, freeze = frozenset(volume_names), Freeze()
         entries: list[Entry] = []
-        paused: dict[Entry, _Paused] = {}
+        paused: dict[Entry, _PauseState] = {}
         now = asyncio.get_running_loop().time
         async with self._without_overlap(names):
             with self._locks.delaying_writers(names):
@@ -126,10 +126,10 @@ class VolumeFreezer:
             if entry.is_stopping:
                 await entry.ended.wait()
 
-    async def _pause(self, entry: Entry, paused: dict[Entry, _Paused]) -> None:
+    async def _pause(self, entry: Entry, paused: dict[Entry, _PauseState]) -> None:
         async with entry.lock:
             if entry.record.phase is Phase.PAUSED:
-                paused[entry] = _Paused(entry.unpause_count, is_ours=False)
+                paused[entry] = _PauseState(entry.unpause_count, is_ours=False)
             elif entry.record.phase is Phase.RUNNING:
                 if entry.is_stopping:
                     raise _broken(entry)
@@ -140,10 +140,10 @@ class VolumeFreezer:
                         f"failed to record the freeze of container {entry.record.id}: {error.strerror}",
                         remedy=f"Free disk space, or repair the disk: `df -h {entry.directory}`.",
                     ) from error
-                paused[entry] = _Paused(entry.unpause_count, is_ours=True)
+                paused[entry] = _PauseState(entry.unpause_count, is_ours=True)
                 await self._updater.set_frozen(entry, frozen=True)
 
-    async def _thaw_all(self, entries: list[Entry], paused: dict[Entry, _Paused]) -> list[Entry]:
+    async def _thaw_all(self, entries: list[Entry], paused: dict[Entry, _PauseState]) -> list[Entry]:
         """Thaw what the freeze has paused. Return the containers that did not stay paused until now."""
         resumed = []
         for entry in entries:

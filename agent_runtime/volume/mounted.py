@@ -32,7 +32,7 @@ MOUNT_SECONDS = 30.0
 
 
 class MountedVolumes:
-    """`tasks` is the parent of the mount operations. Use this class inside the event loop."""
+    """Reference-counted volume mounts. Mount operations run in `tasks`. Use this class only in the event loop."""
 
     def __init__(
         self,

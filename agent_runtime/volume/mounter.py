@@ -18,8 +18,6 @@ _MESSAGE_BYTES = 4096
 
 
 class Mounter(Protocol):
-    """Interface to the kernel's mount calls."""
-
     def mount(self, file_system: FileSystem, target: Path) -> None:
         """Mount a file system at a directory. Raises FailedPrecondition with the kernel's reason."""
 

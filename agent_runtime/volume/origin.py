@@ -9,7 +9,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 
 class VolumeOrigin(NamedTuple):
-    """`driver` is "" for `local`, whose options select the file system to mount."""
+    """A volume's driver and options. `driver` is "" for `local`, whose options select the file system to mount."""
 
     driver: str = ""
     options: Mapping[str, str] = {}

@@ -22,7 +22,6 @@ from pyswarm.proto.errors import FailedPrecondition
 SOCKETS: Final = Path(PLUGIN_SOCKETS)
 _TIMEOUT_SECONDS: Final = 30.0
 _RESPONSE_BYTES_MAX = 1024 * 1024
-"""A response normally has only a few lines."""
 
 
 class _Connection(http.client.HTTPConnection):
@@ -37,7 +36,7 @@ class _Connection(http.client.HTTPConnection):
 
 
 class Plugins:
-    """`owner` identifies this caller: a driver counts mounts, and expects the same id on unmount."""
+    """Calls volume plugins. `owner` identifies the caller: a driver counts mounts, and expects that id on unmount."""
 
     def __init__(self, owner: str, sockets: Path = SOCKETS) -> None:
         self._id = sha256(owner.encode()).hexdigest()

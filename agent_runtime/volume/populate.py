@@ -74,7 +74,7 @@ def finish_move(directory: Path, mark: str) -> bool:
             try:
                 _move_without_replacing(source, directory / name)
             except OSError as error:
-                # these mean that a container or another node created it first
+                # EEXIST and ENOTEMPTY mean that a container or another node created it first.
                 if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
                     raise
     shutil.rmtree(complete)

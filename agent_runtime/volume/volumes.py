@@ -62,7 +62,7 @@ class Volume(Struct, frozen=True):
 
 
 class Volumes:
-    """`on_event` is called, from any thread, with "create" or "destroy", the volume's name and its driver."""
+    """Named volumes. `on_event` is called from any thread with "create" or "destroy", the name and the driver."""
 
     def __init__(
         self,

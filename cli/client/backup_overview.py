@@ -14,7 +14,7 @@ from pyswarm.proto.v1 import backup_targets_pb2, volumes_pb2
 
 
 async def read_backup_overview(client: ControlClient, *, with_targets: bool) -> BackupOverview:
-    """`with_targets` must be false for a user who is limited to stacks, and so may not read the targets."""
+    """Read the backups' state. Pass `with_targets=False` for a user limited to stacks, who may not read targets."""
     stub = service_stub(client.channel, volumes_pb2, "Volumes")
     request = volumes_pb2.ListManagedVolumesRequest(with_unrecorded=True)
     response = await none_if_unknown(stub.ListManagedVolumes(request, timeout=CALL_TIMEOUT_SECONDS))

@@ -138,5 +138,5 @@ def _clean_checkout(files: Path, keeps_git: bool) -> None:
         remove_tree(str(files / ".git"))
         for directory, _, names in os.walk(files):
             if ".git" in names:
-                os.unlink(f"{directory}/.git")  # a submodule's
+                os.unlink(f"{directory}/.git")  # in a submodule, .git is a file
     chown_to_root(files, normalize_modes=True)

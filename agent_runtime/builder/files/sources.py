@@ -81,7 +81,7 @@ class Sources:
             raise InvalidArgument(
                 "the build has no Dockerfile", remedy="Include the Dockerfile's content in the request."
             )
-        directory = await self._fetched("")
+        directory = await self._fetch_once("")
         text = _read(directory, name)
         if text is None and name == "Dockerfile":
             text = _read(directory, "dockerfile")
@@ -93,13 +93,15 @@ class Sources:
         async with self._locks[name]:
             if name not in self._contexts:
                 is_mirrored = self._context_spec(name).WhichOneof("kind") == "directory"
-                self._contexts[name] = await (self._mirrored(name) if is_mirrored else self._filtered(name))
+                self._contexts[name] = await (
+                    self._sync_from_client(name) if is_mirrored else self._filter_context(name)
+                )
             return self._contexts[name]
 
     def _context_spec(self, name: str) -> pb.BuildContext:
         return self._request.named_contexts[name] if name else self._request.context
 
-    async def _mirrored(self, name: str) -> Tree:
+    async def _sync_from_client(self, name: str) -> Tree:
         directory = self._context_spec(name).directory
         lease = self._directories.acquire("source.local", directory, f"local source {directory}", sharing="private")
         cache = await self._cleanup.enter_async_context(lease)
@@ -110,8 +112,8 @@ class Sources:
             step.status(f"transferring context: {size(sent)} done")
         return Tree([str(cache / "files")], caches_digests=True)
 
-    async def _filtered(self, name: str) -> Tree:
-        directory = await self._fetched(name)
+    async def _filter_context(self, name: str) -> Tree:
+        directory = await self._fetch_once(name)
         own_ignore_file = None if name else _read(directory, f"{self._request.dockerfile or 'Dockerfile'}.dockerignore")
         patterns = ignore_patterns(
             os.fsdecode((_read(directory, ".dockerignore") or b"") if own_ignore_file is None else own_ignore_file)
@@ -122,7 +124,7 @@ class Sources:
         identity = self._identities.get(name)
         return Tree([str(directory)], ascii((identity, patterns)) if identity else "")
 
-    async def _fetched(self, name: str) -> Path:
+    async def _fetch_once(self, name: str) -> Path:
         """Return a directory with the unfiltered contents of a context that is not a client directory."""
         if name not in self._unfiltered:
             spec = self._context_spec(name)

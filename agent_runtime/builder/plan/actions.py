@@ -38,8 +38,8 @@ def run_of(instruction: Instruction, scope: Scope) -> Run:
     for number, text in enumerate(flags.get("mount", ())):
         mount = run_mount(text, lambda word: settings.expanded(word, instruction), instruction.place)
         agents = sum(other.mount.kind == "ssh" for other in mounts.values()) if mount.kind == "ssh" else 0
-        mounted = _mounted(mount, agents, instruction, scope)
-        mounts[mounted.mount.target or number] = mounted  # the later mount would hide the earlier one
+        resolved = _resolve_mount(mount, agents, instruction, scope)
+        mounts[resolved.mount.target or number] = resolved  # the later mount would hide the earlier one
     env = tuple(f"{name}={value}" for name, value in settings.variables.items())
     network = _network(instruction, flags, scope.options)
     hostname = scope.options.arguments.get("BUILDKIT_SANDBOX_HOSTNAME") or _HOSTNAME
@@ -85,7 +85,7 @@ def _command(instruction: Instruction, settings: ImageConfigBuilder) -> tuple[tu
     return (*settings.shell, path), (path, heredocs[0].text)
 
 
-def _mounted(mount: RunMount, agent_index: int, instruction: Instruction, scope: Scope) -> ResolvedMount:
+def _resolve_mount(mount: RunMount, agent_index: int, instruction: Instruction, scope: Scope) -> ResolvedMount:
     error, options = instruction.place.error, scope.options
     target = mount.target or (f"/run/buildkit/ssh_agent.{agent_index}" if mount.kind == "ssh" else "")
     target = target and clean_path(target, scope.settings.directory)

@@ -91,7 +91,7 @@ class _Planner:
         self._numbers = {stage.name: number for number, stage in enumerate(dockerfile.stages) if stage.name}
         self._contexts = {_familiar_name(name): name for name in options.contexts}
         self._images: dict[BaseImageRef | None, int] = {}
-        """Pseudo-stages for images that `from` names directly."""
+        """Numbers of the pseudo-stages for images that `--from` names directly."""
         self._declared: dict[int, dict[str, str]] = {}
         self._layers: dict[int, int] = {}
         self._in_progress: list[int] = []
@@ -142,8 +142,8 @@ class _Planner:
         self._count_layers(number, base, steps)
         document |= {"config": settings.config()} | arguments.author(instructions)
         label = parsed.name or (f"stage-{number}" if len(self._file.stages) > 1 else "")
-        is_cached = not options.no_cache and parsed.name not in map(str.lower, options.no_cache_stages)
-        return Stage(base, tuple(_numbered(steps, label)), document, is_cached)
+        use_cache = not options.no_cache and parsed.name not in map(str.lower, options.no_cache_stages)
+        return Stage(base, tuple(_numbered(steps, label)), document, use_cache)
 
     def _charge_inherited(self, config: Mapping[str, Any], base: BaseImageRef | int | None, start: Instruction) -> None:
         """Count the data that a stage inherits from its base: many stages may share one base."""

@@ -63,7 +63,7 @@ class Run(Struct, frozen=True, tag=True):
 
 
 class Source(Struct, frozen=True):
-    """`value` is a pattern, the text of the heredoc `name`, or an address."""
+    """A source of COPY or ADD. Depending on `kind`, `value` is a pattern, a URL, or the text of the heredoc `name`."""
 
     kind: Literal["files", "text", "web", "git"]
     value: str
@@ -71,8 +71,9 @@ class Source(Struct, frozen=True):
 
 
 class Copy(Struct, frozen=True, tag=True):
-    """`destination` is absolute, and ends with a slash if it must be a directory. `unpacks` is None when only local
-    archives are unpacked."""
+    """A COPY or ADD step. `destination` is absolute, and ends with a slash if it must be a directory. `unpacks` is None
+    when only local archives are unpacked.
+    """
 
     origin: Origin
     sources: tuple[Source, ...]
@@ -123,7 +124,7 @@ class Stage(Struct, frozen=True):
     base: BaseImageRef | int | None
     steps: tuple[Step, ...]
     document: Mapping[str, Any]
-    is_cached: bool = True
+    use_cache: bool = True
 
 
 class Plan(Struct, frozen=True):

@@ -23,7 +23,7 @@ _CHUNK_OVERHEAD_BYTES = 128
 
 
 class AttachedClients:
-    """`start_attempted` is set once the container has started or failed to start, and `outcome` when the run ends."""
+    """The clients of one run. `start_attempted` is set once the start succeeds or fails, and `outcome` at exit."""
 
     def __init__(self) -> None:
         self.start_attempted = asyncio.Event()
@@ -63,7 +63,6 @@ class AttachedClients:
         return False
 
     def resume_if_caught_up(self) -> None:
-        """Resume reading from the container if all clients have caught up."""
         if self._resume is not None and all(
             subscription.backlog_bytes < MAX_BACKLOG_BYTES // 2 for subscription in self._subscriptions
         ):

@@ -19,7 +19,7 @@ _TERMINAL_DRAIN_SECONDS = 1.0
 
 
 class ExecStreams:
-    """`stdin` is the daemon's write end (None: the child reads EOF); `outputs` maps a stream's name to the read end."""
+    """The streams of an exec. `stdin` is the daemon's write end, if any; `outputs` maps stream names to read ends."""
 
     def __init__(self, *, tty: bool, stdin: bool) -> None:
         self.is_tty = tty

@@ -121,7 +121,7 @@ class ContainerLog:
         self._wake()
 
     def stop_compressing(self) -> None:
-        """Stop compressing full files, until a later daemon fills the next one."""
+        """Stop compressing full files. A later daemon compresses the rest at its next rotation."""
         if self._compressor is not None:
             self._compressor.stop()
 

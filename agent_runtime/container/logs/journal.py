@@ -15,7 +15,6 @@ _PRIORITY = {"stdout": "6", "stderr": "3"}
 
 
 def journal_message(line: Line, fields: Mapping[str, str]) -> bytes:
-    """Return one entry. Pure."""
     microseconds = str(round(line.timestamp * 1_000_000))
     pairs = [*fields.items(), ("PRIORITY", _PRIORITY[line.stream]), ("SYSLOG_TIMESTAMP_USEC", microseconds)]
     return b"".join(_field(name, value.encode()) for name, value in pairs) + _field("MESSAGE", line.data)

@@ -152,7 +152,6 @@ class _LineFilter:
         """How many more lines may be returned."""
 
     def skip(self, lines: int) -> None:
-        """Skip this many of the following lines."""
         self._to_skip = max(0, lines)
 
     def apply(self, lines: list[Line]) -> list[Line]:
@@ -224,12 +223,12 @@ class LogCursor:
         self._offsets = dict.fromkeys(STREAMS, 0)
         self._next_entry = 0
         self._chunks: deque[LogChunk] = deque()
-        self._was_overtaken = False
+        self._has_missed_files = False
 
     def missed_files(self) -> bool:
         """Whether unread files were deleted by rotation since the last call."""
-        overtaken, self._was_overtaken = self._was_overtaken, False
-        return overtaken
+        has_missed, self._has_missed_files = self._has_missed_files, False
+        return has_missed
 
     def read(self, *, joined: bool = False) -> tuple[LogChunk, bytes] | None:
         """Return the next bytes and their chunk; None at the current end.
@@ -254,7 +253,6 @@ class LogCursor:
         return None
 
     def go_to_end(self) -> None:
-        """Move to the current end of the log."""
         if file_numbers := numbers(self._log.directory):
             self._open_file(file_numbers[-1])
             while entries := self._next_entries():
@@ -388,7 +386,7 @@ class LogCursor:
                     return True
                 previous = self._number
                 if self._open_file(number):
-                    self._was_overtaken = 0 < previous < number - 1
+                    self._has_missed_files = 0 < previous < number - 1
                     return True
         return False
 

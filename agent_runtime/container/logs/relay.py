@@ -66,11 +66,11 @@ class Relay:
         self._container_id = container_id
         self._sink = sink
         self._is_blocking = settings.is_blocking
-        self._may_be_absent = settings.connects_async
-        self._retries = settings.connects_async or settings.splunk is not None
+        self._connects_async = settings.connects_async
+        self._retries_sends = settings.connects_async or settings.splunk is not None
         self._is_retrying = False
         self._buffer_bytes = (
-            _BLOCKING_BUFFER_BYTES if self._is_blocking and not self._retries else settings.buffer_bytes
+            _BLOCKING_BUFFER_BYTES if self._is_blocking and not self._retries_sends else settings.buffer_bytes
         )
         self._batch_lines = _MAX_BATCH_LINES if settings.splunk is None else _MAX_HTTP_BATCH_LINES
         self._tasks = tasks
@@ -84,7 +84,7 @@ class Relay:
         self._resume: Callable[[], None] | None = None
         self._is_open = False
         self._retry_at = 0.0
-        self._give_up_at = inf
+        self._retry_deadline = inf
         self._flush_timeout: asyncio.Timeout | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -96,7 +96,7 @@ class Relay:
             await self._sink.open()
             self._is_open = True
         except OSError as error:
-            if not self._may_be_absent:
+            if not self._connects_async:
                 raise
             log.warning(
                 "log collector is unreachable; buffering lines", container=self._container_id, reason=str(error)
@@ -161,7 +161,7 @@ class Relay:
             self.cache.close()
         self._enqueue(self._splitter.rest())
         self._ended = True
-        self._give_up_at = min(self._give_up_at, asyncio.get_running_loop().time() + FLUSH_SECONDS)
+        self._retry_deadline = min(self._retry_deadline, asyncio.get_running_loop().time() + FLUSH_SECONDS)
         self._wakeup.set()
         if self._flush_timeout is not None:
             self._flush_timeout.reschedule(asyncio.get_running_loop().time() + FLUSH_SECONDS)
@@ -214,7 +214,7 @@ class Relay:
         except OSError as error:
             self._sink.close()
             self._is_open = False
-            if self._retries and now() < self._give_up_at:
+            if self._retries_sends and now() < self._retry_deadline:
                 await self._wait_to_retry(error)
                 return
             if now() >= self._retry_at:

@@ -29,7 +29,6 @@ class Taps:
             tap.put(stream, data)
 
     def close(self) -> None:
-        """End all taps."""
         self._is_closed = True
         for tap in self._open:
             tap.end()

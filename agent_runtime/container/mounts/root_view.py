@@ -28,7 +28,7 @@ log = get_logger(__name__)
 _ROOT = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 _KERNEL_TREES = ("/dev/", "/proc/", "/sys/")
-_BOTH_EMPTY = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
+_EMPTY_PATHS = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
 
 
 def view_of_process(pidfd: int, descriptors: list[int]) -> int:
@@ -109,7 +109,7 @@ def _attach(bind: Mount, root: int, *, create_mount_point: bool, follow: bool = 
         flags = os.O_PATH | os.O_CLOEXEC | (0 if follow else os.O_NOFOLLOW)
         target = openat2(root, bind.destination, flags, resolve=_IN_ROOT)
         try:
-            syscall("move_mount", tree, b"", target, b"", _BOTH_EMPTY)
+            syscall("move_mount", tree, b"", target, b"", _EMPTY_PATHS)
         finally:
             os.close(target)
     except FileNotFoundError:

@@ -93,10 +93,10 @@ def _is_shared_storage(origin: VolumeOrigin) -> bool:
 
 def _apply_group_once(directory: str, mount: types.Mount, config: pb.ContainerConfig, origin: VolumeOrigin) -> None:
     """Apply `fs_group` only once per task, as for a pod, so that an init container's later changes are kept."""
-    marker = (
+    marker_file = (
         Path(config.task_directory, FS_GROUP_MARKS, mount.source) if config.task_directory and mount.source else None
     )
-    if marker is not None and marker.exists():
+    if marker_file is not None and marker_file.exists():
         return
     try:
         apply_group(directory, int(config.fs_group))
@@ -109,9 +109,9 @@ def _apply_group_once(directory: str, mount: types.Mount, config: pb.ContainerCo
                 remedy="",
             ) from error
         log.warning("the volume's storage refuses fs_group", volume=mount.source, driver=origin.driver, error=error)
-    if marker is not None:
-        marker.parent.mkdir(exist_ok=True)
-        marker.touch()
+    if marker_file is not None:
+        marker_file.parent.mkdir(exist_ok=True)
+        marker_file.touch()
 
 
 def _create(directory: str, path: str, subject: str, *, is_directory: bool = True) -> None:
@@ -151,7 +151,7 @@ def _create_entry(parent: int, name: str, *, template: os.stat_result, is_direct
             return
         os.mkdir(name, stat.S_IMODE(template.st_mode), dir_fd=parent)
     except FileExistsError:
-        return  # another container was faster, or it is a dangling link, which the caller reports
+        return  # another container created it first, or it is a dangling link, which the caller reports
     created = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
     try:
         try:

@@ -38,10 +38,10 @@ _encode, _decode = msgspec.json.Encoder().encode, msgspec.json.Decoder().decode
 
 
 class StartBarrierHandle:
-    """The start barrier of a held container: a pipe (the gate) on which its process blocks just before execve.
+    """The start barrier of a held container: a pipe on which its process blocks just before execve.
 
     The daemon releases it directly, without a request to the spawner. `record` is the container's process.json, not yet
-    published. `owned` is the set of the spawner's containers. The barrier is registered in `gates` under the
+    published. `owned` is the set of the spawner's containers. The barrier is registered in `barriers` under the
     container's ID until it is closed.
     """
 
@@ -50,7 +50,7 @@ class StartBarrierHandle:
         container_id: str,
         record: dict[str, Any],
         owned: set[str],
-        gates: dict[str, "StartBarrierHandle"],
+        barriers: dict[str, "StartBarrierHandle"],
         gate: int,
         report: int,
     ) -> None:
@@ -60,14 +60,14 @@ class StartBarrierHandle:
         self.process = ProcessId(record["pid"], record["start_ticks"])
         self._container_id = container_id
         self._owned = owned
-        self._gates = gates
-        self._gate = gate
+        self._barriers = barriers
+        self._barrier_fd = gate
         self._report = report
-        gates[container_id] = self
+        barriers[container_id] = self
 
     def open(self) -> None:
         """Release the container. Raises BrokenPipeError if its process is gone."""
-        protocol.release_gate(self._gate)
+        protocol.release_gate(self._barrier_fd)
         self._owned.add(self._container_id)
 
     async def passed(self, *, seconds: float) -> None:
@@ -92,16 +92,16 @@ class StartBarrierHandle:
             reported.set_result(protocol.peek(self._report, FAILURE.size))
 
     def close(self) -> None:
-        """Close the gate's descriptors. A container that still waits exits once the spawner is asked to drop it."""
-        if self._gates.get(self._container_id) is self:
-            del self._gates[self._container_id]
-        os.close(self._gate)
+        """Close the descriptors. A container that is still waiting exits once the spawner is asked to drop it."""
+        if self._barriers.get(self._container_id) is self:
+            del self._barriers[self._container_id]
+        os.close(self._barrier_fd)
         os.close(self._report)
 
 
 @dataclass(frozen=True)
 class Started:
-    """A container's main process and its start time (seconds since the epoch), or the gate at which it waits."""
+    """A container's main process and its start time (seconds since the epoch), or its start barrier if it is held."""
 
     process: ProcessId
     at: float
@@ -118,8 +118,10 @@ class StartFailed(Exception):
 
 
 class SpawnerClient:
-    """`on_exit(id, record)` is called for every exit; the record is None if an older spawner only wrote it to disk.
-    `on_lost()` is called when the spawner is gone. `native`: a new spawner uses the C executor, if that was built.
+    """Connection to the spawner. If `native` is true, a new spawner uses the C executor, provided that it was built.
+
+    `on_exit(id, record)` is called for every exit; the record is None if an older spawner only wrote it to disk.
+    `on_lost()` is called when the spawner is gone.
     """
 
     def __init__(
@@ -145,7 +147,7 @@ class SpawnerClient:
         self.accepts_pauses = False
         self._can_join_pid_namespace = False
         self._starting: dict[str, asyncio.Future[Started]] = {}
-        self._gates: dict[str, StartBarrierHandle] = {}
+        self._barriers: dict[str, StartBarrierHandle] = {}
         self._hello: asyncio.Future[dict[str, Any]] | None = None
         self._connecting = asyncio.Lock()
         self._writable = asyncio.Event()
@@ -299,7 +301,7 @@ class SpawnerClient:
         held = await self._begin(
             "hold", container_id, descriptors, on_sent, seconds, into_cgroup=into_cgroup, terminal=terminal
         )
-        assert held.gate is not None, "the response to a hold has a gate"
+        assert held.gate is not None, "the response to a hold has a start barrier"
         return held.gate
 
     async def drop(self, container_id: str) -> None:
@@ -421,12 +423,12 @@ class SpawnerClient:
             if future is not None and not future.done():
                 future.set_result(Started(ProcessId(message["pid"], message["start_ticks"]), message["started_at"]))
         elif event == "held":
-            self._take_gate(message, descriptors, future)
+            self._accept_barrier(message, descriptors, future)
         elif event == "failed":
             if future is not None and not future.done():
                 future.set_exception(StartFailed(message["index"], message["errno"]))
-            elif container_id in self._gates:
-                self._gates[container_id].failure_recorded.set()
+            elif container_id in self._barriers:
+                self._barriers[container_id].failure_recorded.set()
             elif container_id in self.owned:  # started by the previous daemon; the failure is recorded on disk
                 self._on_exit(container_id, None)
         elif event == "terminal":
@@ -441,7 +443,7 @@ class SpawnerClient:
             has_record = "finished_at" in message
             self._on_exit(container_id, ExitRecord(message["status"], message["finished_at"]) if has_record else None)
 
-    def _take_gate(
+    def _accept_barrier(
         self, message: dict[str, Any], descriptors: list[int], future: "asyncio.Future[Started] | None"
     ) -> None:
         if future is None or future.done():
@@ -449,7 +451,7 @@ class SpawnerClient:
         elif not descriptors:
             future.set_exception(StartFailed(-1, errno.EMFILE))
         else:
-            gate = StartBarrierHandle(message["id"], message["record"], self.owned, self._gates, *descriptors)
+            gate = StartBarrierHandle(message["id"], message["record"], self.owned, self._barriers, *descriptors)
             future.set_result(Started(gate.process, 0.0, gate))
 
     def _handle_loss(self) -> None:
@@ -458,7 +460,7 @@ class SpawnerClient:
             containers=len(self.owned),
         )
         self._disconnect()
-        self.owned = set()  # a new set: gates of the dead spawner must not add to the next spawner's
+        self.owned = set()  # a new set, since the dead spawner's barriers still refer to the old one
         if self._hello is not None and not self._hello.done():
             self._hello.set_exception(
                 Unavailable("the container monitor (spawner) exited at startup", remedy=f"See {self._log_file}.")
@@ -466,7 +468,7 @@ class SpawnerClient:
         for future in self._starting.values():
             if not future.done():
                 future.set_exception(Unavailable("the container monitor (spawner) died while starting the container"))
-        for gate in self._gates.values():
+        for gate in self._barriers.values():
             gate.failure_recorded.set()
         for ended in self._execs.values():
             ended.set_result(None)

@@ -23,7 +23,7 @@ EVENT_SECONDS = 0.5
 
 
 class ExitWatch:
-    """Watches pidfds edge-triggered: one event comes when the process exits, another when it is reaped.
+    """Watches pidfds with edge-triggered epoll: one event comes when the process exits, another when it is reaped.
 
     A level-triggered reader would spin between the two.
     """

@@ -1,15 +1,15 @@
 """The wire protocol between daemon and spawner: one JSON object per datagram on a SEQPACKET socket, with SCM_RIGHTS.
 
-Each child blocks on a start barrier, a pipe called the gate, until its parent or the daemon writes to it.
+Each child blocks on a start barrier (a pipe) until its parent or the daemon writes to it.
 
 daemon -> spawner
     {"op": "start", "id", "into_cgroup", "terminal"}
         Descriptors: the program (memfd), the container's directory, its cgroup v2 directory if `into_cgroup`, the
         terminal's master if `terminal`, then the program's slots. With `beside`, the last slot is a pidfd, and the
         child is cloned into that process's PID namespace. With `pauses`, the child sets itself up while process.json is
-        being written, and then waits at the gate a second time until the file is on disk.
+        being written, and then waits at the barrier a second time until the file is on disk.
     {"op": "hold", "id", "into_cgroup", "terminal"}
-        Like start, with a program that pauses at the gate a second time. Nothing is published on disk, and the child
+        Like start, with a program that pauses at the barrier a second time. Nothing is published on disk, and the child
         exits when this daemon disconnects, unless the daemon has released it by then (`release_gate`).
     {"op": "drop", "id"}
         Terminate a held child.
@@ -28,7 +28,7 @@ spawner -> daemon
         "holds_terminals", "hands_over_gates", "joins_pids", "accepts_pauses".
     {"event": "held", "id", "record"}
         The child is set up and waiting. `record` is its process.json, to be published before it is released.
-        Descriptors: its gate, and the socket on which it reports a failure, which execve closes.
+        Descriptors: its start barrier, and the socket on which it reports a failure, which execve closes.
     {"event": "started", "id", "pid", "start_ticks", "started_at"}
         The child has reached execve; process.json is on disk.
     {"event": "failed", "id", "index", "errno"}
@@ -64,8 +64,8 @@ _receive_buffer = bytearray(LARGEST_MESSAGE_BYTES)
 
 _RECORD_BYTES = 256
 """Larger than any record; the rest is padded with spaces."""
-_GO = b"GO"
-"""The child reads one byte; the other stays in the gate's pipe as proof that the child was released."""
+_RELEASE_BYTES = b"GO"
+"""The child reads one byte; the other stays in the barrier's pipe as proof that the child was released."""
 PROCESS_FILE = "process.json"
 EXIT_FILE = "exit.json"
 
@@ -102,11 +102,11 @@ def receive(
 
 def release_gate(gate: int) -> None:
     """Release a held process. Raises BrokenPipeError if it is gone."""
-    os.write(gate, _GO)
+    os.write(gate, _RELEASE_BYTES)
 
 
 def is_gate_released(gate: int) -> bool:
-    """Return whether any process has called `release_gate` on this gate."""
+    """Return whether any process has called `release_gate` on this start barrier."""
     return fcntl.ioctl(gate, termios.FIONREAD, bytes(4)) != bytes(4)
 
 

@@ -38,7 +38,7 @@ avoid inheriting those of the other containers.
 
 
 class _Container:
-    """Not a dataclass: that module and its imports would take a fifth of this process's memory."""
+    """A child of the spawner. Not a dataclass: importing that module would take a fifth of this process's memory."""
 
     def __init__(
         self,
@@ -262,7 +262,6 @@ class Spawner:
             self._record_and_release(container)
 
     def _record_and_release(self, container: _Container) -> None:
-        """Write the container's process record, then release its start barrier."""
         assert container.gate is not None
         container.record["started_at"] = time.time()
         try:
@@ -271,9 +270,9 @@ class Spawner:
         except OSError as error:
             print(f"cannot record {container.id}: {error}", file=sys.stderr, flush=True)
             container.failure = (-1, error.errno or errno.EIO)
-            os.kill(container.pid, signal.SIGKILL)  # or a pausing child would report the closed gate as the cause
+            os.kill(container.pid, signal.SIGKILL)  # or a pausing child would report the closed barrier as the cause
         else:
-            self._open_gate(container)
+            self._release_barrier(container)
         os.close(container.gate)
         container.gate = None
         # The child is running now; the rest overlaps with its setup.
@@ -287,7 +286,7 @@ class Spawner:
         container.record["started_at"] = time.time()
         try:
             protocol.prepare_record(container.directory, protocol.PROCESS_FILE, container.record)
-        except OSError as error:  # the daemon will find it gone and start another one
+        except OSError as error:  # the daemon will miss the record and start a new process
             print(f"cannot record {container.id} yet: {error}", file=sys.stderr, flush=True)
         descriptors = container.gate, container.report
         self._send_event({"event": "held", "id": container.id, "record": container.record}, descriptors)
@@ -299,7 +298,7 @@ class Spawner:
             os.close(container.gate)
             container.gate = None
 
-    def _open_gate(self, container: _Container) -> None:
+    def _release_barrier(self, container: _Container) -> None:
         assert container.gate is not None
         try:
             os.write(container.gate, b"1")

@@ -58,7 +58,6 @@ class StatsCollector:
         return {record.id: read_details(self._cgroups, record.id, _pid_in_own_network(record)) for record in records}
 
     async def top(self, container_id: str) -> pb.TopContainerResponse:
-        """Return the processes of a running container."""
         action_for(self._inventory.record(container_id), Request.CHECK)
         memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         rows = await asyncio.to_thread(self._read_processes, container_id)

@@ -37,7 +37,7 @@ class _CachedUsage:
 
 
 class UsageCache:
-    """Call its methods only from the event loop."""
+    """Caches the usage of running containers. Call its methods only from the event loop."""
 
     def __init__(self, files: UsageFiles) -> None:
         self._files = files
@@ -47,7 +47,7 @@ class UsageCache:
     async def read(
         self, requested: Sequence[ContainerRecord], running: Sequence[ContainerRecord]
     ) -> dict[str, pb.ContainerStats]:
-        """Return the stats of the `requested` containers by ID; do not modify them. `running`: all running ones."""
+        """Return the `requested` containers' stats by ID; do not modify them. Only `running` ones stay cached."""
         self._readings += 1
         threads = min(len(os.sched_getaffinity(0)), 1 + len(requested) // _CONTAINERS_PER_THREAD)
         read = partial(
@@ -69,16 +69,16 @@ class UsageCache:
     ) -> dict[str, _CachedUsage]:
         clocks = cgroup_usage.read_clocks(self._files, [record.id for record in requested])
         usage_by_id: dict[str, _CachedUsage] = {}
-        ran: list[tuple[ContainerRecord, bytes]] = []
+        active: list[tuple[ContainerRecord, bytes]] = []
         for record, clock in zip(requested, clocks, strict=True):
             cached = cache.get(record.id)
             # A record is replaced by another one when anything about its container changes.
             if cached is not None and cached.record is record and cached.clock == clock:
                 usage_by_id[record.id] = cached
             else:
-                ran.append((record, clock))
+                active.append((record, clock))
         oldest = heapq.nsmallest(refresh_count, usage_by_id.values(), key=lambda cached: cached.reading)
-        to_read = ran + [(cached.record, cached.clock) for cached in oldest]
+        to_read = active + [(cached.record, cached.clock) for cached in oldest]
         usages = cgroup_usage.read_usages(self._files, [(record.id, clock) for record, clock in to_read])
         networks = cgroup_usage.read_networks([record.process.pid if record.process else 0 for record, _ in to_read])
         for (record, clock), usage, network in zip(to_read, usages, networks, strict=True):

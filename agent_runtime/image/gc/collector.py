@@ -29,14 +29,13 @@ log = get_logger(__name__)
 
 _REGISTRY_TIMEOUT_SECONDS = 20.0
 _RECHECK_SECONDS = 3600.0
-"""How long to wait before asking a registry again that did not confirm an image."""
+"""How long to wait before asking a registry again after it failed to confirm that it has an image."""
 
 
 class ImageCollector:
-    """`used_at` maps image IDs to their last use. `in_use` returns the IDs that containers use or are about to use.
-
-    `pinned_file` is the agent's file of the images that the cluster needs here. `on_removed` is called with each
-    removed ID.
+    """Removes unused images. `used_at` maps image IDs to their last use, and `in_use` returns the IDs that containers
+    use or are about to use. `pinned_file` is the agent's list of the images that the cluster needs on this node.
+    `on_removed` is called with each removed ID.
     """
 
     def __init__(

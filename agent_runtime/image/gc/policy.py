@@ -12,7 +12,7 @@ from msgspec import Struct
 UNUSED_SECONDS = 3600.0
 """An image pulled or run this recently is likely to be needed again, for example by the next step of a script."""
 SLACK_PERCENT = 5
-"""Space is freed down to this far below the threshold, so that not every pull evicts another image."""
+"""Usage is reduced to this many points below the threshold, so that not every pull evicts another image."""
 
 
 class Candidate(Struct, frozen=True):

@@ -21,7 +21,7 @@ _RUNTIME_FILES = ("etc/hostname", "etc/hosts", "etc/resolv.conf")
 
 
 class ChangeKind(enum.IntEnum):
-    """The first three have Docker's numbers."""
+    """The kind of a file change. CHANGED, ADDED and DELETED have the same values as in Docker's API."""
 
     CHANGED = 0
     ADDED = 1
@@ -33,7 +33,7 @@ class ChangeKind(enum.IntEnum):
 
 
 class Change(NamedTuple):
-    """`path` has no leading slash."""
+    """One added, changed or deleted file. `path` has no leading slash."""
 
     path: str
     kind: ChangeKind

@@ -31,7 +31,7 @@ def pack(item: int, name: str, *, empty: Collection[int] = ()) -> Iterator[bytes
 
 class _Packer:
     def __init__(self, empty: Collection[int]) -> None:
-        self._empty = empty
+        self._skipped_devices = empty
         self._first_names: dict[tuple[int, int], str] = {}
         """The first name of each file that has several hard links."""
 
@@ -50,7 +50,7 @@ class _Packer:
             yield from _regular(item, entry)
             return
         yield _header(entry)
-        if stat.S_ISDIR(status.st_mode) and status.st_dev not in self._empty:
+        if stat.S_ISDIR(status.st_mode) and status.st_dev not in self._skipped_devices:
             yield from self._content(item, name, depth)
 
     def _content(self, directory: int, name: str, depth: int) -> Iterator[bytes]:

@@ -113,7 +113,7 @@ def _content(file: int, entry: tarfile.TarInfo) -> Iterator[TarChunk]:
     while remaining:
         data = os.read(file, min(remaining, _READ_BYTES))
         if not data:
-            raise FailedPrecondition(f"/{entry.name} was truncated while it was read", remedy="Pause its writer.")
+            raise FailedPrecondition(f"/{entry.name} was truncated while it was read", remedy="Pause the container.")
         remaining -= len(data)
         yield TarChunk(data)
     yield TarChunk(bytes(-entry.size % tarfile.BLOCKSIZE))

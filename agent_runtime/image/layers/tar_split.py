@@ -110,8 +110,8 @@ def records(recipe: IO[bytes]) -> Iterator[tuple[bytes, str, int, int]]:
     """Yield each record's literal bytes, and the file name, offset and size of its extent. Raises EOFError."""
     source = io.BufferedReader(zstandard.ZstdDecompressor().stream_reader(recipe), CHUNK_BYTES)
     while head := source.read(RECORD.size):
-        literal_size, name_size, offset, size = RECORD.unpack(_exactly(head, RECORD.size))
-        literal, name = (_exactly(source.read(count), count) for count in (literal_size, name_size))
+        literal_size, name_size, offset, size = RECORD.unpack(_check_length(head, RECORD.size))
+        literal, name = (_check_length(source.read(count), count) for count in (literal_size, name_size))
         yield literal, os.fsdecode(name), offset, size
 
 
@@ -140,7 +140,7 @@ def open_file(layer: int, name: str) -> int:
     return file
 
 
-def _exactly(data: bytes, count: int) -> bytes:
+def _check_length(data: bytes, count: int) -> bytes:
     if len(data) != count:
         raise EOFError("its tar-split metadata is truncated")
     return data

@@ -76,7 +76,7 @@ class Registry:
         self._base = _normalized(f"{scheme}://{self._host}/v2" if mirror is None else mirror.api_root)
         self._login = login
         self._on_status = on_status
-        self._reads = tuple(pull_scopes)
+        self._pull_scopes = tuple(pull_scopes)
         self._authorization = f"Bearer {login.registry_token}" if login.registry_token else ""
         self._session: aiohttp.ClientSession | None = None
 
@@ -301,7 +301,7 @@ class Registry:
         service, scope = (challenge.parameters.get(key, "") for key in ("service", "scope"))
         if self._reference.repository and not scope:
             scope = f"repository:{self._reference.repository}:pull"
-        scopes = [item for item in (scope, *(f"repository:{name}:pull" for name in self._reads)) if item]
+        scopes = [item for item in (scope, *(f"repository:{name}:pull" for name in self._pull_scopes)) if item]
         method, address, form, authorization = "GET", realm, None, ""
         if self._login.identity_token:
             # OAuth2, as Docker's registry documents it: a user who logged in through a browser has no password.
@@ -338,12 +338,12 @@ class Registry:
             )
         reason = await _reason(response)
         if response.status in (401, 403):
-            fault = "not authorized for it" if self._login != ANONYMOUS else "missing"
+            login_problem = "not authorized for it" if self._login != ANONYMOUS else "missing"
             repository = ImageReference(self._reference.registry, self._reference.repository).familiar
             prefix = "" if self._is_push else f"pull access denied for {repository}: "
             return PermissionDenied(
                 f"{prefix}registry {self._name} denied access to {subject}{reason}",
-                remedy=f"The image may not exist, or the login is {fault}. {self._login_remedy}",
+                remedy=f"The image may not exist, or the login is {login_problem}. {self._login_remedy}",
             )
         if response.status == 429:
             return rate_limit_error(self._name, response.headers, reason, has_login=self._login != ANONYMOUS)

@@ -14,8 +14,8 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 
 @dataclass(frozen=True)
 class CgroupParent:
-    """`parent` holds the containers' cgroups. `delegated_root` is its delegated prefix, above which nothing may be
-    written.
+    """Where containers' cgroups are created. `delegated_root` is the prefix of `parent` that systemd has delegated;
+    nothing above it may be written.
     """
 
     parent: str

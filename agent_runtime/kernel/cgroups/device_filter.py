@@ -51,7 +51,7 @@ DEFAULT_RULES = tuple(map(parse_allow_rule, DEVICES_ALLOWED))
 
 
 def assemble(rules: Sequence[Rule]) -> bytes:
-    """Return the program. Pure."""
+    """Return the eBPF program that enforces the rules. Pure."""
     code = [
         _INSTRUCTION.pack(_LOAD_WORD, 1 << 4 | _TYPE, 0, 0),
         _INSTRUCTION.pack(_MOVE_REGISTER, _TYPE << 4 | _ACCESS, 0, 0),

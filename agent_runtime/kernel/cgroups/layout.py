@@ -11,7 +11,7 @@ V1_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices", "freezer")
 V1_ALL_CONTROLLERS = (*V1_CONTROLLERS, "cpuset", "blkio", "hugetlb", "net_cls", "net_prio", "perf_event", "rdma")
 """The controllers that a config.json may configure."""
 V2_CONTROLLERS = ("memory", "cpu", "pids")
-"""Memory comes first: a cgroup with processes would accept the other controllers, but then refuse memory."""
+"""Memory is enabled first, because a cgroup that has processes would accept the others and then refuse it."""
 V2_OBSERVED = ("io",)
 """Enabled where they exist, only for their counters; they limit nothing."""
 REQUIRED = ("cpu", "memory", "pids")

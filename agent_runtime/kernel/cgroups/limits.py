@@ -152,7 +152,6 @@ def v1_changes(old: Limits, new: Limits) -> list[Setting]:
 
 
 def v2_changes(old: Limits, new: Limits) -> list[Setting]:
-    """Return the writes that change a container's limits."""
     changes = []
     if new.pids != old.pids:
         changes.append(pids_max(new.max_pids))

@@ -87,7 +87,7 @@ class Cgroups:
 
     @property
     def separate_parent(self) -> str:
-        """The parent of containers that need devices which the common parent denies. It exists only while they do."""
+        """The parent cgroup of containers that need extra devices. It exists only while there are such containers."""
         return f"{self.parent}.apart"
 
     @property
@@ -312,7 +312,7 @@ class Cgroups:
         directory = self.oom_file(name).parent
         eventfd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         try:
-            with _removed_is_not_found(), self.oom_file(name).open() as control:
+            with _enodev_as_not_found(), self.oom_file(name).open() as control:
                 (directory / "cgroup.event_control").write_text(f"{eventfd} {control.fileno()}")
         except BaseException:
             os.close(eventfd)
@@ -323,7 +323,7 @@ class Cgroups:
         """SIGKILL every process in the container's cgroup."""
         if self.layout.unified:
             try:
-                with _removed_is_not_found():
+                with _enodev_as_not_found():
                     small_files.write_kernel_file(self.layout.unified / self.path_of(name) / "cgroup.kill", b"1")
                     return  # every process in the v1 cgroups was cloned into this one
             except FileNotFoundError:
@@ -337,7 +337,7 @@ class Cgroups:
 
         Raises FileNotFoundError when the cgroup is gone, OSError, TimeoutError.
         """
-        with _removed_is_not_found():
+        with _enodev_as_not_found():
             if self.layout.unified:
                 _freeze_v2(self.layout.unified / self.path_of(name), frozen=frozen)
             else:
@@ -434,7 +434,7 @@ def _filter_devices(parent: Path) -> None:
 
 
 @contextmanager
-def _removed_is_not_found() -> Iterator[None]:
+def _enodev_as_not_found() -> Iterator[None]:
     """A file that was opened just before its cgroup was removed fails with ENODEV; raise FileNotFoundError instead."""
     try:
         yield

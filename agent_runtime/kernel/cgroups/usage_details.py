@@ -75,7 +75,7 @@ def read_details(cgroups: Cgroups, name: str, pid: int | None) -> Details:
 
 
 def parse_details(texts: Mapping[str, str]) -> Details:
-    """Parse the contents of the files, keyed by file name."""
+    """Parse the contents of the cgroup and /proc files, keyed by file name."""
     processors = [line.split() for line in texts.get(_PROC_STAT, "").splitlines() if line.startswith("cpu")]
     return Details(
         # Sum the fields from user to softirq, as Docker does: its clients divide by this total.

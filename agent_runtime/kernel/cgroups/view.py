@@ -4,7 +4,7 @@ Programs size themselves by these files. Some, such as Java, ignore them unless 
 mounted, each showing the program's cgroup. Ordinary containers have no cpuset of their own: they all share their
 parent's, which has every CPU.
 
-Nothing can be created in sysfs's fs/cgroup, so a directory of ours with the mount points is mounted there first.
+Nothing can be created in sysfs's fs/cgroup, so a directory that holds the mount points is mounted there first.
 """
 
 from collections.abc import Mapping

@@ -91,7 +91,10 @@ def compile_profile(policy: Profile, architecture: str = ARCHITECTURE) -> bytes:
     """Return the profile as BPF. libseccomp only resolves call numbers, because the filters it generates are longer."""
     tables = [(_ARCH_64_BIT[architecture], _AUDIT_ARCHITECTURE[architecture]), _ARCH_32_BIT[architecture]]
     return write_filter(
-        [Table(machine, _actions(policy, names), newest_known_call(names)) for names, machine in tables],
+        [
+            Table(machine, _actions(policy, seccomp_arch), newest_known_call(seccomp_arch))
+            for seccomp_arch, machine in tables
+        ],
         denied=return_action(errno_action(EPERM)),
         unknown=return_action(errno_action(ENOSYS)),
     )
@@ -101,7 +104,7 @@ def compile_profile(policy: Profile, architecture: str = ARCHITECTURE) -> bytes:
 def deny_subvolume_ioctls() -> bytes:
     """Return instructions that deny creating or altering btrfs subvolumes. All other calls fall through."""
     tables = [(pyseccomp.Arch.NATIVE, _AUDIT_ARCHITECTURE[ARCHITECTURE]), _ARCH_32_BIT[ARCHITECTURE]]
-    numbers = {machine: next(_numbers(["ioctl"], names)) for names, machine in tables}
+    numbers = {machine: next(_numbers(["ioctl"], seccomp_arch)) for seccomp_arch, machine in tables}
     return deny_ioctls(numbers, _SUBVOLUME_IOCTLS, errno_action(EPERM))
 
 

@@ -22,8 +22,8 @@ _OPERATORS = {
 }  # fmt: skip
 _NATIVE = {"x86_64": "X86_64", "aarch64": "AARCH64"}
 _EPERM = 1
-_OPTIMISED_FROM_RULES = 32
-"""The number of rules from which a balanced tree is faster."""
+_BINARY_TREE_MIN_RULES = 32
+"""With at least this many rules, a binary tree is faster than a linear filter."""
 
 
 def filter_of(seccomp: Any, cache: Path) -> bytes:
@@ -46,7 +46,7 @@ def compile_config(seccomp: Any) -> bytes:
     """Return the BPF program of a `spec_linux.Seccomp`. Raises ValueError naming what the library refuses."""
     default = _action(seccomp.default_action, seccomp.default_errno_ret)
     compiled = pyseccomp.SyscallFilter(default)
-    if sum(len(rule.names) for rule in seccomp.syscalls) >= _OPTIMISED_FROM_RULES:
+    if sum(len(rule.names) for rule in seccomp.syscalls) >= _BINARY_TREE_MIN_RULES:
         compiled.set_attr(pyseccomp.Attr.CTL_OPTIMIZE, 2)
     for name in seccomp.architectures:
         _add_architecture(compiled, name.removeprefix("SCMP_ARCH_"))

@@ -31,7 +31,7 @@ log = get_logger(__name__)
 
 
 class StoredSnapshot(NamedTuple):
-    """`uuid` is the original snapshot's UUID, so it is the same on every node."""
+    """A snapshot in the pool. `uuid` is that of the original snapshot, so it is the same on every node."""
 
     is_internal: bool
     subvolume_id: int

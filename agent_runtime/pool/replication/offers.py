@@ -44,7 +44,7 @@ class SnapshotOffers:
             else:
                 paths = {directory: new_snapshot_path(directory) for directory in volumes}
                 await self._snapshotter.take(paths)
-            return await pool.on_disk(_ACTION, self._hold, job, paths, parents)
+            return await pool.on_disk(_ACTION, self._retain_and_offer, job, paths, parents)
 
     async def _are_unchanged(self, directories: Collection[VolumeDirectory], parents: _Parents) -> bool:
         """Whether every volume still matches its parent snapshot, in which case no freeze is needed."""
@@ -55,7 +55,9 @@ class SnapshotOffers:
                 return False
         return True
 
-    def _hold(self, job: pb.VolumeJob, paths: Mapping[VolumeDirectory, Path], parents: _Parents) -> pb.SnapshotOffer:
+    def _retain_and_offer(
+        self, job: pb.VolumeJob, paths: Mapping[VolumeDirectory, Path], parents: _Parents
+    ) -> pb.SnapshotOffer:
         offer, states = pb.SnapshotOffer(), {}
         for directory, path in paths.items():
             offered = offer.volumes[directory.volume_id]

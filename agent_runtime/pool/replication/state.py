@@ -46,7 +46,7 @@ class ReplicationState(Struct, frozen=True):
 def with_hold(
     state: ReplicationState, peer_node_id: str, uuids: Iterable[str], *, now: float, interval_seconds: float
 ) -> ReplicationState:
-    """Replace a peer's hold. An identical one is renewed only when half expired, so idle rounds write nothing."""
+    """Set the snapshots kept for a peer. An unchanged hold is renewed only when half expired, to avoid idle writes."""
     hold = Hold(peer_node_id, tuple(sorted(set(uuids) - {""})), now + HOLD_SECONDS + 2 * interval_seconds)
     for old in state.holds:
         if replace(old, expires_at=hold.expires_at) == hold and hold.expires_at - old.expires_at < HOLD_SECONDS / 2:

@@ -235,7 +235,7 @@ def _volume_result(
     )
 
 
-def mark_recent_files(snapshot: Path, taken_after: float) -> None:
+def mark_recent_files(snapshot: Path, started_at: float) -> None:
     """Give recently changed files a new ctime in the snapshot only, so that the next backup reads them again.
 
     A snapshot flushes and write-protects mapped pages, so any write that begins after it sets the file's ctime. That
@@ -249,7 +249,7 @@ def mark_recent_files(snapshot: Path, taken_after: float) -> None:
             for entry in entries:
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
-                elif entry.is_file(follow_symlinks=False) and entry.stat().st_ctime > taken_after - WRITE_SECONDS_MAX:
+                elif entry.is_file(follow_symlinks=False) and entry.stat().st_ctime > started_at - WRITE_SECONDS_MAX:
                     _update_ctime(entry.path, entry.stat())
 
 

@@ -29,7 +29,7 @@ class Seal(NamedTuple):
 
 
 class VolumeSwitch:
-    """Names and ids must have been validated."""
+    """Switches between volumes and copies. The caller must have validated all names and ids."""
 
     def __init__(self, volumes: Volumes, copies: VolumeCopies) -> None:
         self._volumes = volumes

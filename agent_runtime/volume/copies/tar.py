@@ -19,9 +19,9 @@ from pyswarm.common.descriptors import wait_until_ready
 from pyswarm.proto.errors import FailedPrecondition
 
 _CHUNK_BYTES = 1 << 20
-_BLOCKING = "--blocking-factor=256"
+_BLOCKING_FACTOR = "--blocking-factor=256"
 # ACLs are copied as the extended attributes that hold them: `--acls` would translate ids through the nodes' user names.
-_COMMON = ("--file=-", _BLOCKING, "--numeric-owner", "--xattrs", "--xattrs-include=*")
+_COMMON = ("--file=-", _BLOCKING_FACTOR, "--numeric-owner", "--xattrs", "--xattrs-include=*")
 _CREATE = (
     "--create", *_COMMON, "--format=posix", "--pax-option=delete=atime,delete=ctime", "--sparse",
     "--warning=no-file-ignored", ".",
@@ -37,7 +37,7 @@ _EXTRACT = (
 
 
 class TarFailed(Exception):
-    """Carries the beginning of tar's standard error."""
+    """tar exited with an error. The message is the beginning of its standard error."""
 
 
 async def archive(directory: Path) -> AsyncGenerator[bytes, None]:

@@ -20,7 +20,7 @@ TRACER = Capabilities(bounding=("CAP_SYS_PTRACE",))
 
 def calls_behind_filter(process: Process, seccomp: Filter, hold: StartBarrier | None) -> list[str]:
     w = Writer()
-    exec_process(w, process, cwd=Slot(0), seccomp=seccomp, hold=hold)
+    exec_process(w, process, cwd=Slot(0), seccomp=seccomp, barrier=hold)
     calls = [operation.call for operation in w.finish().operations]
     return calls[calls.index("seccomp") + 1 :]
 
