@@ -24,7 +24,7 @@ class Entropy(Protocol):
 
 class SystemEntropy:
     def new_id(self) -> str:
-        # Digit by digit: dividing one large number would cost as much as the rest of creating an object.
+        # Map random bytes to digits: converting one large number to base 36 would double the cost of a new object.
         digits = b""
         while len(digits) < ID_LENGTH:
             digits = secrets.token_bytes(ID_LENGTH + 7).translate(_DIGIT_OF_BYTE, _REJECTED_BYTES)

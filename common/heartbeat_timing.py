@@ -20,7 +20,7 @@ BLIP_SECONDS: Final = 3.0
 """The longest blip that must not cause any task to move."""
 
 BEATS_PER_SECOND_MAX: Final = 250
-"""A heartbeat costs the agent, the manager it is connected to and the leader 2 ms of processor time together."""
+"""The cluster-wide limit. Each heartbeat costs 2 ms of CPU time across the agent, its manager and the leader."""
 
 SLOW_BEATS_PER_SECOND_MAX: Final = 60
 SLOW_PERIOD_SECONDS_MAX: Final = 20.0
@@ -86,7 +86,7 @@ RESTART_SECONDS: Final = 30.0
 """How long an agent that announced its shutdown, as for an upgrade, may take to reconnect."""
 
 RESTART_PERIODS: Final = 6
-"""The same limit in configured periods, used if longer: a long period indicates slow machines."""
+"""RESTART_SECONDS is extended to this many configured periods, because a long period indicates slow machines."""
 
 ANNOUNCEMENT_SECONDS: Final = 1.0
 """The timeout for announcing a shutdown. Waiting longer would only lengthen the gap in the node's heartbeats."""
@@ -151,8 +151,7 @@ REFUSED_BACKOFF: Final = Backoff(first_seconds=0.5, cap_seconds=600.0)
 """The delay between attempts of a node that the managers refuse, because it was removed."""
 
 DUPLICATE_BACKOFF: Final = Backoff(first_seconds=5.0, cap_seconds=10.0)
-"""The retry delay on a machine that runs a clone of another node's disk. The retries tell the leader about the clone.
-"""
+"""The retry delay on a machine cloned from another node's disk. Each retry tells the leader about the clone."""
 
 CONNECT_SECONDS: Final = 0.2
 """The timeout of the first connection attempt, up to the manager's handshake."""

@@ -107,7 +107,7 @@ def _unescape(path: bytes) -> str:
 def machine_identity() -> str:
     """Return a value that changes when this machine reboots: the kernel's boot id and our pid namespace.
 
-    Only the namespace changes when a lab host, which is made of namespaces, reboots.
+    A lab host shares its machine's kernel, so its reboot changes only the namespace.
     """
     with open("/proc/sys/kernel/random/boot_id", "rb") as file:
         boot = file.read().decode().strip()

@@ -18,17 +18,17 @@ _enter, _exit = asyncio.Timeout.__aenter__, asyncio.Timeout.__aexit__
 def repair_timeouts() -> None:
     """Call before the process runs an event loop. Idempotent."""
     if sys.version_info < _FIXED_IN:
-        asyncio.Timeout.__aenter__ = _enter_and_count  # type: ignore[method-assign]
-        asyncio.Timeout.__aexit__ = _exit_by_count  # type: ignore[method-assign,assignment]
+        asyncio.Timeout.__aenter__ = _patched_enter  # type: ignore[method-assign]
+        asyncio.Timeout.__aexit__ = _patched_exit  # type: ignore[method-assign,assignment]
 
 
-async def _enter_and_count(self: Any) -> asyncio.Timeout:
+async def _patched_enter(self: Any) -> asyncio.Timeout:
     entered = await _enter(self)
     self.cancelled_before = _times_cancelled()
     return entered
 
 
-async def _exit_by_count(self: Any, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> None:
+async def _patched_exit(self: Any, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> None:
     await _exit(self, kind, error, trace)
     if self.expired() and kind is asyncio.CancelledError and _times_cancelled() <= self.cancelled_before:
         # Only the timeout has cancelled the task since it was entered.

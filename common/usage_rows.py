@@ -49,11 +49,11 @@ ROW_BYTES: Final = _ROW.size
 
 METRIC_MAX: Final = float(2**44)
 _VALID_HIGH_BYTES: Final = bytes(range(0x56))
-"""A float's last byte has its sign and most of its exponent. These give the values from 0 to below 2**45."""
+"""The last byte of a float holds its sign and most of its exponent. These bytes cover the range [0, 2**45)."""
 
 
 def sample_period_seconds(heartbeat_period_seconds: float) -> float:
-    """Samples travel with heartbeats, which are further apart in a large cluster."""
+    """Return the sampling period. Samples are sent with heartbeats, which are less frequent in a large cluster."""
     return max(_PERIOD_SECONDS_MIN, heartbeat_period_seconds)
 
 

@@ -74,7 +74,7 @@ class Convergence(Enum):
 
 
 class Slot(Struct, frozen=True):
-    """The current state of one slot. `state` is None while it has no task. `wait` is a wait reason, not an error."""
+    """The current state of one slot. `state` is None while it has no task. `wait` says what the task waits for."""
 
     name: str
     state: TaskState | None
@@ -116,7 +116,7 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     is_updated = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     # An update that ended before the request may also have kept tasks of an earlier version.
     is_up_to_date = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
-    slots = _slots(service, observation, goal, is_updated=is_up_to_date)
+    slots = _slots(service, observation, goal, is_up_to_date=is_up_to_date)
     # Stable slots above the replica count are removed one at a time, and do not count towards the desired number.
     surplus = [slot for slot in slots if int(slot.name) > observation.desired] if service.spec.stable_slots else []
     done = sum(slot.is_done for slot in slots) - sum(slot.is_done for slot in surplus)
@@ -125,7 +125,7 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
         done,
         observation.desired,
         slots,
-        target_state=_target_state(service, observation, update, is_updated=is_up_to_date),
+        target_state=_target_state(service, observation, update, is_up_to_date=is_up_to_date),
     )
     message = service.update_status.message
     if update is UpdateState.ROLLBACK_COMPLETED:
@@ -138,7 +138,7 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
     is_updating = update in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
     is_settled = progress.done >= observation.desired and not is_updating
-    if not is_settled and _is_paused_earlier(service, observation, slots):
+    if not is_settled and _was_already_paused(service, observation, slots):
         pause_reason = _update_failure(service.update_status.state, service.update_status.message, goal)
         return _failed(progress, pause_reason, f"Resume it: `pyswarm service update --resume {goal.name}`.")
     if not is_settled or surplus:
@@ -170,9 +170,9 @@ def _evaluate_held(progress: ServiceProgress, hold: Hold, timers: Timers, now: f
     return Verdict(_with_note(progress, hold.why), Timers(unplaced_since=since), since + BLOCKED_SECONDS_MAX)
 
 
-def _target_state(service: Service, observation: Observation, update: UpdateState, *, is_updated: bool) -> str:
+def _target_state(service: Service, observation: Observation, update: UpdateState, *, is_up_to_date: bool) -> str:
     """Return the word for the tasks that count as done. "running" would mislead while old tasks also run."""
-    if is_updated or not any(t.is_live and t.spec_version < service.spec_version for t in observation.tasks):
+    if is_up_to_date or not any(t.is_live and t.spec_version < service.spec_version for t in observation.tasks):
         return "running"
     return "rolled back" if update is UpdateState.ROLLBACK_STARTED else "updated"
 
@@ -252,10 +252,10 @@ def _job_slots(service: Service, observation: Observation) -> tuple[Slot, ...]:
 # -- slots
 
 
-def _slots(service: Service, observation: Observation, goal: Goal, *, is_updated: bool) -> tuple[Slot, ...]:
+def _slots(service: Service, observation: Observation, goal: Goal, *, is_up_to_date: bool) -> tuple[Slot, ...]:
     """Return every slot that is filled or should be, sorted by name.
 
-    If `is_updated` is true, the managers report the update as complete, so tasks of earlier versions count as current.
+    `is_up_to_date` means that the managers report the update as complete, so earlier versions count as current.
     """
     by_slot: dict[str, list[Task]] = defaultdict(list)
     for task in observation.tasks:
@@ -271,7 +271,7 @@ def _slots(service: Service, observation: Observation, goal: Goal, *, is_updated
         is_queued = is_queued or waits_for_volume_operation(newest)
         error = next((task_error(t) for t in recent if task_error(t) and not (is_queued and t is newest)), "")
         if desired:
-            is_current = newest.spec_version == service.spec_version or is_updated
+            is_current = newest.spec_version == service.spec_version or is_up_to_date
             is_done = is_current and newest.state is TaskState.RUNNING and newest.desired_state is TaskState.RUNNING
             slots.append(Slot(name, newest.state, is_done, "" if is_done else error))
         elif _has_finished(service, newest):
@@ -306,7 +306,7 @@ def _update_since_request(service: Service, goal: Goal) -> UpdateState:
     return UpdateState.UNSET if is_old else status.state
 
 
-def _is_paused_earlier(service: Service, observation: Observation, slots: Sequence[Slot]) -> bool:
+def _was_already_paused(service: Service, observation: Observation, slots: Sequence[Slot]) -> bool:
     """Whether the only remaining work belongs to an update that was paused before our request."""
     is_paused = service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
     return (

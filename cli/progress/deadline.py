@@ -41,7 +41,7 @@ VOLUME_WAIT_SECONDS_MAX: Final = 3600.0
 
 
 class SlotClock(Struct, frozen=True):
-    """A slot's progress, in monotonic time. `furthest` has its highest task state, bytes pulled and layer unpacked."""
+    """A slot's progress. `furthest` is its highest task state, bytes pulled and layer unpacked. Times are monotonic."""
 
     started_at: float
     progressed_at: float
@@ -117,13 +117,13 @@ def _advance(
     updated = {}
     for name, tasks in slots.items():
         task, key = tasks[-1], (name, tasks[-1].spec_version)
-        clock = _after_task(clocks.slots.get(key) or SlotClock(now, now), task, now)
+        clock = _update_slot_clock(clocks.slots.get(key) or SlotClock(now, now), task, now)
         # The previous state counts too: nothing is observed while a job's task runs or is queued for hours.
         previous = clocks.slots.get(key, clock).task_state
         states = (task.state, previous[1] if previous else task.state)
-        is_behind_siblings = (is_job_busy or clocks.was_job_busy) and TaskState.PENDING in states
+        is_queued_in_job = (is_job_busy or clocks.was_job_busy) and TaskState.PENDING in states
         awaits_volume = waits_for_volume_operation(task) and now - clock.started_at < VOLUME_WAIT_SECONDS_MAX
-        if awaits_volume or is_behind_siblings or (TaskState.RUNNING in states and _may_run_long(service, tasks)):
+        if awaits_volume or is_queued_in_job or (TaskState.RUNNING in states and _may_run_long(service, tasks)):
             clock = replace(clock, progressed_at=now)
         if (awaits_ports := is_awaiting_ports(service, task)) != clock.awaits_ports:
             is_serving = not awaits_ports and task.state is TaskState.RUNNING
@@ -141,7 +141,7 @@ def _surplus(service: Service, progress: ServiceProgress) -> int:
     return max(0, len(progress.slots) - progress.desired) if service.spec.stable_slots else 0
 
 
-def _after_task(clock: SlotClock, task: Task, now: float) -> SlotClock:
+def _update_slot_clock(clock: SlotClock, task: Task, now: float) -> SlotClock:
     if clock.task_state != (task.id, task.state):
         clock = replace(clock, task_state=(task.id, task.state), task_state_since=now)
     state = 0 if task.state.is_terminal else int(task.state)

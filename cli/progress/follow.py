@@ -19,7 +19,7 @@ from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unava
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import NodeState
 
-READ_GAP_SECONDS = 0.1
+READ_INTERVAL_SECONDS = 0.1
 """Minimum time between two reads, so that a burst of commits does not become a burst of reads."""
 
 
@@ -82,7 +82,7 @@ class _Follower:
             if all(progress.outcome is Convergence.CONVERGED for progress in progresses):
                 self.warnings = [progress.warning for progress in progresses if progress.warning]
                 return
-            await asyncio.sleep(READ_GAP_SECONDS)
+            await asyncio.sleep(READ_INTERVAL_SECONDS)
 
     async def pause_after(self, error: Unavailable) -> None:
         """Wait before reconnecting. Raises Unavailable if the managers have been unreachable for too long."""

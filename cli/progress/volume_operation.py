@@ -16,7 +16,7 @@ POLL_SECONDS: Final = 0.2
 
 
 class OperationFollower:
-    """`node_names` has the names of the operation's nodes by id. `show` gets a line for each phase that is seen."""
+    """Polls an operation, and calls `show` with a line for each new phase. `node_names` maps node ids to names."""
 
     def __init__(self, settings: Settings, operation: VolumeOperation, show: Callable[[str], None]) -> None:
         self.operation = operation

@@ -19,7 +19,7 @@ POLL_SECONDS = 0.5
 
 
 class WorkInProgress:
-    """Marks work that is polled because the watch does not report it. It has no deadline here: the managers set one."""
+    """Work that must be polled, because the watch does not report it. The managers enforce its deadline."""
 
 
 class RemainingWork(Struct, frozen=True):

@@ -98,7 +98,7 @@ def _explain(reason: pb.MissingReason.ValueType, node: str) -> str:
 
 
 def _usage_fields(usage: pb.ResourceUsage | None) -> Row:
-    """The text of the columns, and then the plain numbers for scripts, which are None if unknown."""
+    """Return the text of each column, and the raw numbers for scripts, which are None if unknown."""
     if usage is None:
         numbers = ("CPUCores", "MemBytes", "NetRxBytesPerSecond", "NetTxBytesPerSecond", "OOMKills")
         return {col.key: UNKNOWN for col in _USAGE_COLUMNS} | dict.fromkeys(numbers)

@@ -30,7 +30,7 @@ class BackupSource(msgspec.Struct, frozen=True):
 
 
 class ClusterRepository:
-    """Every method raises a SwarmError with a remedy."""
+    """The restic repository that holds a cluster's backups. Methods fail with a SwarmError that has a remedy."""
 
     def __init__(self, url: str, *, key: str, credentials: Mapping[str, str]) -> None:
         check_credentials(url, credentials)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pyswarm.common.clients.task_lookup import TaskMatch
 
 MANAGER_TIMEOUT_SECONDS: Final = 2.0
-"""Short, because commands on local containers must still work when the managers have no quorum."""
+"""The timeout is short because commands on local containers must still work when the managers have no quorum."""
 _ID: Final = re.compile(r"/?(?:[0-9a-z]{12,25}|[0-9a-f]{12,64})")
 """Matches an id, or a prefix that is at least as long as the short ids in tables."""
 

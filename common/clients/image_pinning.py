@@ -104,7 +104,7 @@ class ImagePinner:
             if when != NEVER and not (when == CHANGED and name in current):
                 services.setdefault(tag, []).append(name.partition("/")[0])
         resolved = await self._resolve_all(dict(sorted(services.items())), dry_run=dry_run) if services else {}
-        pinned_specs = _with_results(specs, tags, current, resolved)
+        pinned_specs = _with_digests(specs, tags, current, resolved)
         by_name, resolve_missing = {spec.name: spec for spec in deployed}, adds_platforms and when == ALWAYS
         return await self._with_platforms(pinned_specs, by_name, resolved, when=when, resolve_missing=resolve_missing)
 
@@ -133,8 +133,8 @@ class ImagePinner:
             for image in images_of(spec.task_template) if retained[spec.name] is None and when != NEVER else ():
                 if "@" in image and image not in by_image and without_digest(image) not in failed:
                     services.setdefault(image, []).append(spec.name)
-        warnings, asks_registry = list(result.warnings), when in (ALWAYS, CHANGED)
-        lookups = (self._platforms(image, names, asks_registry=asks_registry) for image, names in services.items())
+        warnings, use_registry = list(result.warnings), when in (ALWAYS, CHANGED)
+        lookups = (self._platforms(image, names, use_registry=use_registry) for image, names in services.items())
         for (image, names), platforms in zip(services.items(), await asyncio.gather(*lookups), strict=True):
             if not isinstance(platforms, SwarmError):
                 by_image[image] = platforms
@@ -154,12 +154,12 @@ class ImagePinner:
             specs.append(spec)
         return PinnedSpecs(tuple(specs), result.notes, tuple(warnings))
 
-    async def _platforms(self, image: str, services: Sequence[str], *, asks_registry: bool) -> Platforms | SwarmError:
+    async def _platforms(self, image: str, services: Sequence[str], *, use_registry: bool) -> Platforms | SwarmError:
         """Return the platforms of a reference with a digest."""
         registry, leader = parse_reference(image).registry, StoredLogins(self._manager)
         if (architecture := await self._offers(None).stored_architecture(image)) is not None:
             return _linux_platforms(architecture)
-        if not asks_registry:
+        if not use_registry:
             return ()
         try:
             async with self._open_runtime() as runtime, asyncio.timeout(RESOLVE_TIMEOUT_SECONDS):
@@ -253,17 +253,17 @@ def _no_response(registry: str) -> Unavailable:
 
 
 def _linux_platforms(architecture: str) -> Platforms:
-    """Only native nodes push images to the cluster."""
+    """Return a cluster image's platform. It is always Linux, because only Linux nodes push images to the cluster."""
     return parse_platforms([f"{LINUX}/{architecture}"])
 
 
-def _with_results(
+def _with_digests(
     specs: Sequence[ServiceSpec],
     tags: Mapping[str, str],
     current_pins: Mapping[str, str],
     resolved: Mapping[str, ResolvedImage],
 ) -> PinnedSpecs:
-    """`tags` and `current_pins` have the keys of `images_by_container`, and `resolved` is by tag."""
+    """Apply the digests. `resolved` is keyed by tag, and the other mappings as in `images_by_container`."""
     images, warnings = dict(current_pins), []
     for name, tag in tags.items():
         result = resolved[tag].image if tag in resolved else None

@@ -22,7 +22,7 @@ def rotate_request(
     version: int = 0,
     force: bool = False,
 ) -> pb.RotateRootCARequest:
-    """`spec` is written together with the CA, unless the cluster object has changed since `version`."""
+    """Build the request. `spec` is written together with the CA, unless the cluster has changed since `version`."""
     return pb.RotateRootCARequest(
         certificate_pem=certificate_pem,
         key_pem=key_pem,

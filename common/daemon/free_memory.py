@@ -12,7 +12,7 @@ from collections.abc import Callable
 CHECK_SECONDS = 2.0
 
 WORK_SECONDS = 0.02
-"""The CPU time that counts as work. The heap is trimmed after this much work, once a check interval uses less."""
+"""The heap is trimmed if the process used this much CPU time since the last trim, but less since the last check."""
 
 
 def trim_heap() -> None:

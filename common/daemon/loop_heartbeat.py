@@ -19,7 +19,7 @@ DUMP_STACKS_SIGNAL: Final = signal.SIGRTMIN
 _NAME: Final = "pyswarm-heartbeat"
 _COUNTER_BYTES: Final = 8
 _DESCRIPTORS_SEARCHED: Final = 64
-"""The memfd is created before the daemon opens its sockets and files, so it has a low number."""
+"""How many file descriptors to search. The memfd has a low number, because the daemon creates it first."""
 
 
 def start_heartbeat() -> None:

@@ -63,7 +63,7 @@ class ClusterVolumeInfo(NamedTuple):
 
 
 def cluster_volume_json(info: ClusterVolumeInfo) -> Json:
-    """`Status` is Docker's field for a driver's own details."""
+    """Return the volume's JSON. pyswarm's own details go in `Status`, which Docker reserves for the driver."""
     volume, cluster = info.volume, info.cluster
     basics = runtime_pb2.Volume(
         name=volume.name, created_at=volume.created_at, driver=CLUSTER, labels=cluster.labels, options=cluster.options

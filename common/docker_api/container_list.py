@@ -47,7 +47,7 @@ def filter_containers(
 
     Raises InvalidArgument, and NotFound for a container that `before` or `since` names.
     """
-    tests = [_TESTS[key](filters, containers, images) for key in filters.by_key if key in _TESTS]
+    tests = [_PREDICATES[key](filters, containers, images) for key in filters.by_key if key in _PREDICATES]
     include_all = include_all or "status" in filters
     return [item for item in containers if (include_all or item.state in UP) and all(test(item) for test in tests)]
 
@@ -62,16 +62,16 @@ def list_json(
 ) -> list[Json]:
     """Return the list's rows. If sizes were requested, `written` has the writable layers' bytes by runtime id."""
     rows = []
-    is_named: dict[tuple[str, str], bool] = {}
+    is_current_name: dict[tuple[str, str], bool] = {}
     for record in containers:
         container = record.container
         image = images.get(container.image_id, _NO_IMAGE)
         reference = container.config.image
         key = (reference, container.image_id)
-        if key not in is_named:
+        if key not in is_current_name:
             # A tag that has moved to another image would mislead; a digest cannot move.
-            is_named[key] = "@" in reference or bool(find_image(reference, [image]).id)
-        row = _row(record, image.details, reference if is_named[key] else container.image_id, now, version)
+            is_current_name[key] = "@" in reference or bool(find_image(reference, [image]).id)
+        row = _row(record, image.details, reference if is_current_name[key] else container.image_id, now, version)
         if written is not None:
             row["SizeRw"] = written.get(container.id, 0)
             row["SizeRootFs"] = row["SizeRw"] + image.details.unpacked_bytes
@@ -113,17 +113,17 @@ def labels_of(record: ContainerView, images: Images) -> dict[str, str]:
     return {**images.get(record.container.image_id, _NO_IMAGE).details.labels, **record.container.config.labels}
 
 
-_Test = Callable[[ContainerView], bool]
+_Predicate = Callable[[ContainerView], bool]
 
 
-def _status(filters: Filters, *_: object) -> _Test:
+def _status(filters: Filters, *_: object) -> _Predicate:
     for value in filters.values("status"):
         if value not in STATES:
             raise InvalidArgument(f"Invalid filter 'status={value}'", remedy=f"Valid values: {', '.join(STATES)}.")
     return lambda record: filters.exact("status", record.state)
 
 
-def _health(filters: Filters, *_: object) -> _Test:
+def _health(filters: Filters, *_: object) -> _Predicate:
     for value in filters.values("health"):
         if value not in _HEALTH_STATES:
             raise InvalidArgument(
@@ -132,19 +132,19 @@ def _health(filters: Filters, *_: object) -> _Test:
     return lambda record: filters.exact("health", record.container.health.status or "none")
 
 
-def _exited(filters: Filters, *_: object) -> _Test:
+def _exited(filters: Filters, *_: object) -> _Predicate:
     codes = {whole_number(value, maximum=2**31) for value in filters.values("exited")}
     if None in codes:
         raise InvalidArgument(f"Invalid filter 'exited={','.join(filters.values('exited'))}'", remedy="Give a number.")
     return lambda record: record.state == "exited" and record.container.exit_code in codes
 
 
-def _is_task(filters: Filters, *_: object) -> _Test:
+def _is_task(filters: Filters, *_: object) -> _Predicate:
     expected = filters.flag("is-task")
     return lambda record: (TASK_LABEL in record.container.config.labels) == expected
 
 
-def _ancestor(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
+def _ancestor(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Predicate:
     """Match containers of an image or its descendants: the images whose layers start with all of its layers."""
     ancestors = [find_image(value, images.values()) for value in filters.values("ancestor")]
     top_layers = {chain for image in ancestors for chain in image.details.chains[-1:]}
@@ -156,8 +156,8 @@ def _ancestor(filters: Filters, _: Sequence[ContainerView], images: Images) -> _
     return lambda item: item.container.image_id in ids or without_digest(item.container.config.image) in unknown
 
 
-def _created_filter(key: str, sign: int) -> Callable[[Filters, Sequence[ContainerView], Images], _Test]:
-    def test(filters: Filters, containers: Sequence[ContainerView], _: Images) -> _Test:
+def _created_filter(key: str, sign: int) -> Callable[[Filters, Sequence[ContainerView], Images], _Predicate]:
+    def test(filters: Filters, containers: Sequence[ContainerView], _: Images) -> _Predicate:
         bound = max(sign * _find_container(containers, name).container.created_at for name in filters.values(key))
         return lambda record: sign * record.container.created_at > bound
 
@@ -171,12 +171,12 @@ def _find_container(containers: Sequence[ContainerView], name: str) -> Container
     return next(item for item in containers if item.container.id == match.id)
 
 
-def _id(filters: Filters, *_: object) -> _Test:
+def _id(filters: Filters, *_: object) -> _Predicate:
     prefixes = tuple(value.removeprefix("^") for value in filters.values("id"))
     return lambda record: record.container.id.startswith(prefixes) or record.id.startswith(prefixes)
 
 
-def _name(filters: Filters, *_: object) -> _Test:
+def _name(filters: Filters, *_: object) -> _Predicate:
     references = [value for value in filters.values("name") if service_in(value)]
     return lambda record: (
         filters.pattern("name", record.name, f"/{record.name}")
@@ -184,7 +184,7 @@ def _name(filters: Filters, *_: object) -> _Test:
     )
 
 
-def _volume(filters: Filters, *_: object) -> _Test:
+def _volume(filters: Filters, *_: object) -> _Predicate:
     def test(record: ContainerView) -> bool:
         # A runtime of the first release reports only the configured mounts.
         effective = [entry.mount for entry in record.container.mounts] or record.container.config.mounts
@@ -194,15 +194,15 @@ def _volume(filters: Filters, *_: object) -> _Test:
     return test
 
 
-def _network(filters: Filters, *_: object) -> _Test:
+def _network(filters: Filters, *_: object) -> _Predicate:
     return lambda record: any(
         filters.exact("network", link.network_name) or filters.begins("network", link.network_id)
         for link in record.standalone.links
     )
 
 
-def _expose(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
-    matches = _port_test("expose", filters.values("expose"))
+def _expose(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Predicate:
+    matches = _port_matcher("expose", filters.values("expose"))
 
     def test(record: ContainerView) -> bool:
         keys = all_exposed_ports(record, images.get(record.container.image_id, _NO_IMAGE).details.exposed_ports)
@@ -212,12 +212,12 @@ def _expose(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Te
     return test
 
 
-def _publish(filters: Filters, *_: object) -> _Test:
-    matches = _port_test("publish", filters.values("publish"))
+def _publish(filters: Filters, *_: object) -> _Predicate:
+    matches = _port_matcher("publish", filters.values("publish"))
     return lambda record: any(matches(port.host_port, port.protocol or "tcp") for port in record.standalone.ports)
 
 
-def _port_test(key: str, values: Collection[str]) -> Callable[[int, str], bool]:
+def _port_matcher(key: str, values: Collection[str]) -> Callable[[int, str], bool]:
     ranges = []
     for value in values:
         numbers, _, protocol = value.partition("/")
@@ -229,7 +229,7 @@ def _port_test(key: str, values: Collection[str]) -> Callable[[int, str], bool]:
     return lambda port, kind: any(port in ports and kind == protocol for ports, protocol in ranges)
 
 
-_TESTS: Final[Mapping[str, Callable[[Filters, Sequence[ContainerView], Images], _Test]]] = {
+_PREDICATES: Final[Mapping[str, Callable[[Filters, Sequence[ContainerView], Images], _Predicate]]] = {
     "ancestor": _ancestor,
     "before": _created_filter("before", -1),
     "since": _created_filter("since", 1),

@@ -20,6 +20,6 @@ _DOCKER_PHRASES: Final = {
 
 def failed_start(cause: str) -> tuple[str, int]:
     """Return the runtime's `cause` in Docker's wording, and the exit status of `docker run` for it."""
-    for ours, theirs in _DOCKER_PHRASES.items():
-        cause = cause.replace(ours, theirs)
+    for ours, docker_phrase in _DOCKER_PHRASES.items():
+        cause = cause.replace(ours, docker_phrase)
     return cause, next((status for phrase, status in _STATUS_BY_PHRASE.items() if phrase in cause), NOT_RUN)

@@ -69,7 +69,7 @@ def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> l
 
 
 def freed_bytes(images: Iterable[pb.Image], deleted: Collection[str]) -> int:
-    """Return the size of the layers that only these images use."""
+    """Return the size of the layers that only the `deleted` images use."""
     deleted_sizes: dict[str, int] = {}
     retained: set[str] = set()
     for image in images:

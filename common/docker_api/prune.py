@@ -29,7 +29,7 @@ BUILD_CACHE_FILTERS: Final = (*COMMON_FILTERS, "unused-for", "id", "type")
 class VolumeSelection(NamedTuple):
     removed: list[str]
     spared: dict[str, str]
-    """Unused volumes that match the filters but stay, with the reason."""
+    """The reason for keeping each unused volume that matches the filters."""
 
 
 def select_containers(

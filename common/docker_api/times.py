@@ -23,7 +23,7 @@ def rfc3339_of_nanoseconds(timestamp_ns: int) -> str:
 
 
 def nanoseconds(seconds: float) -> int:
-    # In two parts: a timestamp times 1e9 has more digits than a float holds.
+    # Convert the whole seconds and the fraction separately: a timestamp times 1e9 exceeds a float's precision.
     whole, fraction = divmod(seconds, 1)
     return int(whole) * 1_000_000_000 + round(fraction * 1e9)
 

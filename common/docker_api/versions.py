@@ -18,15 +18,15 @@ def version_text(version: tuple[int, int]) -> str:
     return f"{version[0]}.{version[1]}"
 
 
-def docker_release(newest: tuple[int, int]) -> str:
+def docker_release(api_version: tuple[int, int]) -> str:
     """Return the Docker release of the served API, with pyswarm's version appended: tools reject versions below 1."""
     own_version = VERSION.replace("+", ".")  # a semantic version has at most one plus sign
-    return next(f"{release}+pyswarm.{own_version}" for api, release in _RELEASES if api <= newest)
+    return next(f"{release}+pyswarm.{own_version}" for api, release in _RELEASES if api <= api_version)
 
 
-def version_json(newest: tuple[int, int], *, architecture: str, kernel: str, python: str) -> dict[str, Any]:
+def version_json(api_version: tuple[int, int], *, architecture: str, kernel: str, python: str) -> dict[str, Any]:
     details = {
-        "ApiVersion": version_text(newest),
+        "ApiVersion": version_text(api_version),
         "MinAPIVersion": version_text(OLDEST),
         "GitCommit": "",
         "GoVersion": f"python{python}",
@@ -37,9 +37,9 @@ def version_json(newest: tuple[int, int], *, architecture: str, kernel: str, pyt
     return {
         "Platform": {"Name": "pyswarm"},
         "Components": [
-            {"Name": "Engine", "Version": docker_release(newest), "Details": {**details, "Experimental": "false"}},
+            {"Name": "Engine", "Version": docker_release(api_version), "Details": {**details, "Experimental": "false"}},
             {"Name": "pyswarm", "Version": VERSION},
         ],
-        "Version": docker_release(newest),
+        "Version": docker_release(api_version),
         **details,
     }

@@ -15,7 +15,7 @@ PATTERNS_MAX = 10_000
 PATTERN_CHARACTERS_MAX = 4096
 IGNORE_FILE_CHARACTERS_MAX = 1024 * 1024
 STEPS_PER_PATH_MAX = 5000
-"""How many patterns may be tried on a path on average, once the first `_INITIAL_STEPS` are used up."""
+"""The limit on the average number of patterns tried per path, beyond an allowance of `_INITIAL_STEPS`."""
 
 _INITIAL_STEPS = 500_000
 _LIMIT_REMEDY = "Name directories instead of their files, and use `**` only where it is needed."

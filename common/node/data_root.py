@@ -68,7 +68,7 @@ def _new_data_root(paths: NodePaths, setting: str) -> Path | None:
     target = Path(setting) if setting else paths.runtime
     if target == paths.data_root:
         return None
-    is_alias = target != paths.runtime and _real(target) == _real(paths.runtime)
+    is_alias = target != paths.runtime and _realpath(target) == _realpath(paths.runtime)
     return None if is_alias else target
 
 
@@ -76,7 +76,7 @@ def _target_error(paths: NodePaths, target: Path) -> str:
     if target == paths.runtime:
         return ""
     for managed in (paths.state, paths.runtime, paths.logs, paths.run):
-        if _real(target).is_relative_to(_real(managed)):
+        if _realpath(target).is_relative_to(_realpath(managed)):
             return f"{target} is inside {managed}, which pyswarm manages. Choose a directory elsewhere."
     if os.path.lexists(target) and not _is_data_root(target) and not set(os.listdir(target)) <= _LEFT_BY_PURGE:
         return f"{target} contains files that are not pyswarm's. Choose an empty or new directory."
@@ -146,5 +146,5 @@ def _adopt(paths: NodePaths, directory: Path) -> None:
     atomic_write(paths.data_root_mark, b"", sync=Sync.CONTENT)
 
 
-def _real(path: Path) -> Path:
+def _realpath(path: Path) -> Path:
     return Path(os.path.realpath(path))

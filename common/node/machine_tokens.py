@@ -22,7 +22,7 @@ from pyswarm.proto.model.logins import Login
 log = get_logger(__name__)
 
 RENEW_SECONDS_MAX: Final = 900.0
-"""Tokens are valid for hours. Renew sooner, in case one was revoked or the machine's roles have changed."""
+"""Tokens are valid for hours, but are renewed this often in case one was revoked or the machine's roles changed."""
 
 RETRY_SECONDS: Final = 10.0
 """How long a failure is cached. Waiting tasks pull every second, and the clouds throttle their metadata services."""

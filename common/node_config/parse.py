@@ -38,7 +38,7 @@ def read_text(content: bytes) -> ParsedConfig:
     except RecursionError:
         return ParsedConfig(settings_of({}), {}, ("invalid TOML: brackets are nested too deeply",))
     except ValueError as error:
-        return ParsedConfig(settings_of({}), {}, (f"invalid TOML: {error}{_line_of(error, text)}",))
+        return ParsedConfig(settings_of({}), {}, (f"invalid TOML: {error}{_error_line(error, text)}",))
     return validate_config_values(dict(_settings_in(document)))
 
 
@@ -87,7 +87,7 @@ def complete(raw_values: RawValues) -> dict[str, object]:
     return {name: raw_values.get(name, key.info.default) for name, key in KEYS.items()}
 
 
-def _line_of(error: ValueError, text: str) -> str:
+def _error_line(error: ValueError, text: str) -> str:
     """Return the line that an error names by number; showing it makes typographic quotes easier to spot.
 
     A line that may hold a secret is not shown, because errors are logged.

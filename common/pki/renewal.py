@@ -31,7 +31,7 @@ CHECK_SECONDS = 5.0
 """The longest sleep. Timers do not notice when the clock is changed or the machine is suspended."""
 
 PREMATURE_SECONDS = 30.0
-"""Renew a certificate whose start date is still in the future after this long: the issuer's clock was set back.
+"""A certificate that is still not yet valid after this long is renewed, because the issuer's clock was set back.
 
 The delay is needed because a machine that has just booted may not know the time yet.
 """

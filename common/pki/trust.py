@@ -65,9 +65,7 @@ def drops_root(bundle: bytes, next_bundle: bytes) -> bool:
 
 
 def check_not_older(renewed: bytes, *, current: bytes, bundle: bytes) -> None:
-    """Raise Unavailable if a renewal would replace a certificate signed by the new root with one signed by the old
-    root.
-    """
+    """Raise Unavailable if `current` was signed by the new root, but `renewed` by the old one."""
     newest = roots_of(bundle)[-1]
     if is_trusted(current, newest) and not is_trusted(renewed, newest):
         raise Unavailable("a manager with outdated state issued a certificate of the old root CA")

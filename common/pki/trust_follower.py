@@ -48,7 +48,7 @@ class TrustFollower:
         self._sync = sync
         self._reconnect = reconnect
         self._entropy = entropy
-        self._is_due = asyncio.Event()
+        self._sync_needed = asyncio.Event()
         self._connected_with: Certificates | None = None
         """The oldest certificates that an open connection may have been made with."""
 
@@ -56,19 +56,19 @@ class TrustFollower:
         """Schedule a sync if the (possibly stale) bundle differs from ours, or a rotation waits for this process."""
         current = self._connected_with or self._holder.certificates()
         if is_report_due or (bundle_pem and bundle_pem.encode().strip() != current.root.strip()):
-            self._is_due.set()
+            self._sync_needed.set()
 
     async def run(self) -> NoReturn:
         """Follow the root CA until cancelled. Start this before the first connection is made."""
         self._connected_with = self._holder.certificates()
         while True:
-            await self._is_due.wait()
+            await self._sync_needed.wait()
             await retry(self._converge, on=SwarmError, delay=BACKOFF, report=_log_failure, entropy=self._entropy)
 
     async def _converge(self) -> None:
         """Report to the leader and apply the next step, until the leader has stored a report and no step remains."""
         while True:
-            self._is_due.clear()
+            self._sync_needed.clear()
             current = self._holder.certificates()
             await self._replace_outdated_connections(current)
             response = await self._sync(

@@ -54,7 +54,7 @@ _MARKER_FILE: Final = "protected-backup"
 
 
 class Restic:
-    """Every method raises a SwarmError with a remedy (failures.py), and stops restic when it is cancelled.
+    """Runs restic commands. Failures raise a SwarmError with a remedy (failures.py), and cancellation stops restic.
 
     `cache_directory` is created if necessary, and also holds restic's temporary files. Without one, nothing is cached.
     """
@@ -124,7 +124,7 @@ class Restic:
         """Combine `ensure_exists` and `save_draft`, usually in a single restic process."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                probe = tasks.create_task(self._probe_later())
+                probe = tasks.create_task(self._probe_after_delay())
                 draft = await self.save_draft(directory, names, backup_pass)
                 probe.cancel()
             return draft
@@ -135,10 +135,8 @@ class Restic:
         await self.ensure_exists()
         return await self.save_draft(directory, names, BackupPass.SINGLE)
 
-    async def _probe_later(self) -> None:
-        """Raise if the store does not respond. A backup's silence does not prove that: it is also silent while it loads
-        the index.
-        """
+    async def _probe_after_delay(self) -> None:
+        """After a delay, raise if the store is unresponsive. A silent backup may just be loading its index."""
         await asyncio.sleep(commands.PROBE_DELAY_SECONDS)
         await self._run(commands.READ_CONFIG)
 

@@ -37,7 +37,7 @@ _INHERITED_VARIABLES: Final = frozenset(
 class ResticCommand(Struct, frozen=True):
     """restic is stopped after `timeout_seconds` without progress, or after more than `retries_max` failed requests.
 
-    Only `backup` reports progress; until it does, OPENING_RETRIES_MAX applies. Without a limit of ours, restic 0.17
+    Only `backup` reports progress; until it does, OPENING_RETRIES_MAX applies. Without these limits, restic 0.17
     and later retry a request for 15 minutes.
     """
 

@@ -107,7 +107,7 @@ def explain_failure(repository: Repository, command: str, status: int | None, li
     """`lines` are from restic's standard error. `status` is None if restic was stopped for exceeding a limit."""
     location = repository.location
 
-    def matching(pattern: re.Pattern[str]) -> str:
+    def first_match(pattern: re.Pattern[str]) -> str:
         return next((_redact(repository, line) for line in lines if pattern.search(line)), "")
 
     last_lines = _redact(repository, "; ".join(lines[-3:]))
@@ -116,48 +116,48 @@ def explain_failure(repository: Repository, command: str, status: int | None, li
             f"the backup to {location} is incomplete, as restic could not read some files: {last_lines}",
             remedy="If files were removed during a live backup, back up without --live. Otherwise check the disk.",
         )
-    if repository.url.startswith("azure:") and matching(_NO_BACKEND):
+    if repository.url.startswith("azure:") and first_match(_NO_BACKEND):
         return FailedPrecondition(
             "restic on this node was built without Azure Blob Storage, as Debian's packages are from 0.16 on",
             remedy=OFFICIAL_RESTIC_REMEDY,
         )
-    if matching(_WRONG_PASSWORD):
+    if first_match(_WRONG_PASSWORD):
         return WrongPassword(
             f"the key does not open the repository {location}",
             remedy="Use the key file with which this target was first created, or choose another URL for a new key.",
         )
-    if detail := matching(_LOCKED):
+    if detail := first_match(_LOCKED):
         return RepositoryLocked(
             f"the repository {location} is in use: {detail}",
             remedy="Wait for that restic process to end, and try again. A dead machine's lock expires in 30 minutes.",
         )
-    if detail := matching(_FULL):
+    if detail := first_match(_FULL):
         place = "this node's disk" if command == "restore" else f"{repository.url}, or for restic's cache on this node"
         return ResourceExhausted(
             f"no space is left on {place}: {detail}", remedy="Free or add space there, and try again."
         )
-    if detail := matching(_UNTRUSTED):
+    if detail := first_match(_UNTRUSTED):
         return StoreUnreachable(
             f"TLS to {repository.url} failed: {detail}",
             remedy="Check the URL. Install ca-certificates, and add a private CA with update-ca-certificates.",
         )
-    if detail := matching(_DENIED):
+    if detail := first_match(_DENIED):
         remedy = "Check the target's credentials and permissions: they must allow list, read, write and delete."
         if command == "init" and _CONTAINER_TOKEN.search(repository.credentials.get("AZURE_ACCOUNT_SAS", "")):
             remedy += " A container's SAS token needs restic 0.17.2 or later; with older ones, use the account's."
         return PermissionDenied(f"restic {command} was denied access with {location}: {detail}", remedy=remedy)
     lacks_config = any(_NO_CONFIG.search(line) and _ABSENT.search(line) for line in lines)
-    if (lacks_config or status == _MISSING_STATUS or matching(_NO_BUCKET)) and not matching(_UNREACHABLE):
+    if (lacks_config or status == _MISSING_STATUS or first_match(_NO_BUCKET)) and not first_match(_UNREACHABLE):
         return RepositoryMissing(
             f"there is no repository at {location}",
             remedy="Check the target's URL. A directory must be mounted at the same path on every node.",
         )
-    if detail := matching(_DAMAGED):
+    if detail := first_match(_DAMAGED):
         return RepositoryDamaged(
             f"the repository {location} is damaged: {detail}",
             remedy="Other backups in it may be intact. Run `restic check --read-data` on it, and follow its advice.",
         )
-    if (detail := matching(_UNREACHABLE)) or status is None:
+    if (detail := first_match(_UNREACHABLE)) or status is None:
         return StoreUnreachable(
             f"the backup target {repository.url} does not respond: {detail or last_lines or 'restic made no progress'}",
             remedy="Check the URL, that the store is running, and that this node can reach it. Then try again.",

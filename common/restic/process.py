@@ -102,7 +102,7 @@ class _Monitor:
         self._output = bytearray()
         self._error_lines: deque[str] = deque(maxlen=_ERROR_LINES_MAX)
         self._deadline = asyncio.timeout(command.timeout_seconds)
-        self._has_given_up = False
+        self._is_aborting = False
         self._is_backup = command.arguments[0] == "backup"
         self._retries_max = OPENING_RETRIES_MAX if self._is_backup else command.retries_max
 
@@ -145,10 +145,10 @@ class _Monitor:
             retries += is_retry(line)
             if is_permanent_failure(line) or (self._retries_max is not None and retries > self._retries_max):
                 self._reschedule(0)
-                self._has_given_up = True
+                self._is_aborting = True
 
     def _reschedule(self, seconds: float) -> None:
-        if not self._has_given_up and not self._deadline.expired():
+        if not self._is_aborting and not self._deadline.expired():
             self._deadline.reschedule(asyncio.get_running_loop().time() + seconds)
 
 
@@ -161,7 +161,7 @@ async def _read_line(stream: asyncio.StreamReader) -> bytes:
 
 
 async def _stop(process: asyncio.subprocess.Process) -> None:
-    """Interrupt restic, so that it removes its lock, and kill it if that takes long, as with a dead store."""
+    """Interrupt restic so that it removes its lock. Kill it if it does not exit, as when the store is unreachable."""
     if process.returncode is not None:
         return
     try:

@@ -136,8 +136,8 @@ class _ErrorTranslator:
         self.in_flight = in_flight
 
     @contextmanager
-    def translated_errors(self, cancelled: int = 0) -> Iterator[None]:
-        """`cancelled` is the `cancelling()` count of the caller's task before it began to wait."""
+    def translated_errors(self, cancel_count: int = 0) -> Iterator[None]:
+        """`cancel_count` is the `cancelling()` count of the caller's task before it began to wait."""
         try:
             yield
         except grpc.aio.AioRpcError as error:
@@ -145,7 +145,7 @@ class _ErrorTranslator:
             raise translate(error, self.address) from error
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
-            if task is None or task.cancelling() > cancelled:
+            if task is None or task.cancelling() > cancel_count:
                 raise
             # The call was cancelled, not its caller: its channel was closed.
             raise Unreachable(f"the connection to {self.address} was closed", remedy="Try again.") from error
@@ -160,8 +160,8 @@ class _UnaryCall:
 
     def __await__(self) -> Generator[Any, None, Any]:
         caller = asyncio.current_task()
-        cancelled = caller.cancelling() if caller is not None else 0
-        with self._translator.in_flight.entered(self._call), self._translator.translated_errors(cancelled):
+        cancel_count = caller.cancelling() if caller is not None else 0
+        with self._translator.in_flight.entered(self._call), self._translator.translated_errors(cancel_count):
             return (yield from self._call.__await__())
 
     def cancel(self) -> bool:

@@ -101,9 +101,9 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         self._open = open_channel
         self._route: _Route | None = None
         self._superseded: list[_Route] = []
-        self._changed = asyncio.Event()
-        # A method has the same handler at every call, so it is wrapped once.
-        self._retrying: dict[str, tuple[Any, Any]] = {}
+        self._leader_changed = asyncio.Event()
+        # The original and the wrapped handler by method, so that each is wrapped only once.
+        self._retrying_handlers: dict[str, tuple[Any, Any]] = {}
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
         handler = await continuation(details)
@@ -126,8 +126,8 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         """
         async for address in leaders:
             # Later waiters need a new event, because this one stays set.
-            self._changed.set()
-            self._changed = asyncio.Event()
+            self._leader_changed.set()
+            self._leader_changed = asyncio.Event()
             for route in (self._route, *self._superseded):
                 if route is not None and route.address != address:
                     self._schedule_abandon(route)
@@ -165,10 +165,10 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
     def _unary_handler(self, method: str, handler: Any) -> Any:
         """Return a handler that decides at each attempt whether to serve the call locally or forward it."""
-        cached, retrying = self._retrying.get(method, (None, None))
+        cached, retrying = self._retrying_handlers.get(method, (None, None))
         if cached is not handler:
             retrying = grpc.unary_unary_rpc_method_handler(self._with_retries(self._serve_or_forward(method, handler)))
-            self._retrying[method] = (handler, retrying)
+            self._retrying_handlers[method] = (handler, retrying)
         return retrying
 
     def _serve_or_forward(self, method: str, handler: Any) -> Callable[[Any, Any], Awaitable[bytes]]:
@@ -207,7 +207,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             loop = asyncio.get_running_loop()
             deadline = loop.time() + ELECTION_SECONDS
             while True:
-                changed = self._changed
+                leader_changed = self._leader_changed
                 try:
                     return await behaviour(request, context)
                 except (NoLeader, NotLeader):
@@ -216,7 +216,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                 # No event signals that an elected leader has become ready, so also retry on a timer.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_SECONDS):
-                        await changed.wait()
+                        await leader_changed.wait()
 
         return retrying
 

@@ -67,10 +67,10 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
             except Exception as error:  # noqa: BLE001 - handed on, never swallowed
                 await failed(request, context, error)
 
-        make = (
+        factory = (
             grpc.stream_stream_rpc_method_handler if handler.request_streaming else grpc.unary_stream_rpc_method_handler
         )
-        return make(streaming, **serializers)
+        return factory(streaming, **serializers)
 
     unary_method = handler.stream_unary if handler.request_streaming else handler.unary_unary
 
@@ -84,8 +84,8 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
         except Exception as error:  # noqa: BLE001 - handed on, never swallowed
             return await failed(request, context, error)
 
-    make = grpc.stream_unary_rpc_method_handler if handler.request_streaming else grpc.unary_unary_rpc_method_handler
-    return make(unary, **serializers)
+    factory = grpc.stream_unary_rpc_method_handler if handler.request_streaming else grpc.unary_unary_rpc_method_handler
+    return factory(unary, **serializers)
 
 
 async def _await_with_checks(work: Awaitable[T], check: Check) -> T:

@@ -20,8 +20,7 @@ _OVERHEAD_BYTES = 500
 async def in_timestamp_order(
     messages: AsyncIterator[LogMessage], *, max_buffered_bytes: int = HELD_BYTES_MAX
 ) -> AsyncIterator[LogMessage]:
-    """Yield a finite stream in timestamp order. Above `max_buffered_bytes` buffered bytes, yield the earliest lines so
-    far.
+    """Yield a finite stream in timestamp order. If the buffer overflows, its earliest lines are yielded early.
 
     The lines of one container keep their order, even if the clock was set back. Notes about missing logs come last.
     """
@@ -34,10 +33,10 @@ async def in_timestamp_order(
             timestamp = inf if message.note else max(_timestamp(message), latest.get(source, 0.0))
             latest[source] = timestamp
             heapq.heappush(heap, (timestamp, next(sequence), message))
-            size += _cost(message)
+            size += _memory_bytes(message)
         while size > max_buffered_bytes:
             message = heapq.heappop(heap)[2]
-            size -= _cost(message)
+            size -= _memory_bytes(message)
             yield message
     while heap:
         yield heapq.heappop(heap)[2]
@@ -51,7 +50,7 @@ def _timestamp(message: LogMessage) -> float:
     return message.pieces[0].timestamp if message.pieces else message.timestamp
 
 
-def _cost(message: LogMessage) -> int:
+def _memory_bytes(message: LogMessage) -> int:
     return message.ByteSize() + _OVERHEAD_BYTES
 
 

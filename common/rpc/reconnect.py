@@ -23,7 +23,7 @@ class ReconnectPolicy:
     """
 
     def __init__(self, *, may_be_idle: bool = False) -> None:
-        self._may_be_silent = may_be_idle
+        self._may_be_idle = may_be_idle
         self._attempted_at = SYSTEM_CLOCK.monotonic()
         self._lost_since: float | None = None
         self._attempt = 0
@@ -34,7 +34,7 @@ class ReconnectPolicy:
     async def wait_or_raise(self, failure: Unavailable) -> None:
         """Wait before the next attempt. Raises `failure` if the peer has been unreachable for too long."""
         now = SYSTEM_CLOCK.monotonic()
-        if self._may_be_silent and now - self._attempted_at > UNREACHABLE_SECONDS_MAX:
+        if self._may_be_idle and now - self._attempted_at > UNREACHABLE_SECONDS_MAX:
             self.reset()
         self._lost_since = now if self._lost_since is None else self._lost_since
         if now - self._lost_since > UNREACHABLE_SECONDS_MAX:

@@ -96,7 +96,7 @@ FIRST_MESSAGE_SECONDS = 0.5
 """How long the interceptor waits for the first message of a refused user's stream, in order to report it."""
 
 
-class _NotAdmitted(Exception):
+class _CallRefused(Exception):
     """Carries the interceptor's refusal to the handler, where the request is available."""
 
     def __init__(self, caller: Caller, error: PermissionDenied) -> None:
@@ -132,7 +132,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         self._on_refused = on_refused
         self._statuses: Counter[int] = Counter() if statuses is None else statuses
         self._clock = clock
-        # A method has the same handler at nearly every call, so it is wrapped once.
+        # The original and the wrapped handler by method, so that each is wrapped only once.
         self._wrapped: dict[str, tuple[Any, Any]] = {}
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
@@ -149,8 +149,8 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
     def _with_auth(self, method: str, handler: Any) -> Any:
         async def failed(request: Any, context: Any, error: Exception) -> None:
-            if isinstance(error, _NotAdmitted):
-                await self._report_not_admitted(error, method, request)
+            if isinstance(error, _CallRefused):
+                await self._report_refusal(error, method, request)
                 error = error.error
             elif isinstance(error, ReportedRefusal):
                 error = error.error
@@ -163,9 +163,9 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         def succeeded() -> None:
             self._statuses[0] += 1
 
-        return wrap(handler, before=partial(self._admit, method), succeeded=succeeded, failed=failed)
+        return wrap(handler, before=partial(self._authorize, method), succeeded=succeeded, failed=failed)
 
-    async def _admit(self, method: str, context: Any) -> tuple[Check, bool]:
+    async def _authorize(self, method: str, context: Any) -> tuple[Check, bool]:
         """Authorize the call and set its caller. Return a function that rechecks access, and whether to poll it."""
         peer = unquote(str(context.peer()))
         caller = find_user = None
@@ -181,7 +181,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                 raise _access_denied(caller, method, rule)
         except PermissionDenied as error:
             log.warning("call refused", method=method, peer=peer, listener=self._listener.value, reason=error.message)
-            raise _NotAdmitted(caller or Caller(peer=peer), error) from error
+            raise _CallRefused(caller or Caller(peer=peer), error) from error
 
         def check() -> None:
             try:
@@ -195,7 +195,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         set_caller(caller or Caller(peer=peer), check, find_user)
         return check, find_user is not None
 
-    async def _report_not_admitted(self, refusal: _NotAdmitted, method: str, request: Any) -> None:
+    async def _report_refusal(self, refusal: _CallRefused, method: str, request: Any) -> None:
         if self._on_refused is None:
             return
         first = None if isinstance(request, AsyncIterable) else request

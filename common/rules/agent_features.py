@@ -59,7 +59,7 @@ _VALUE_FEATURES: Final = (
 )
 
 TASK_FEATURES: Final = tuple(sorted({*_FEATURE_OF.values(), *_VALUE_FEATURES} - WINDOWS_FEATURES))
-"""The features that native agents announce: all that tasks can require but WINDOWS_FEATURES and CLUSTER_VOLUMES."""
+"""Native agents announce these: every feature that a task can need, except WINDOWS_FEATURES and CLUSTER_VOLUMES."""
 
 ROOT_ROTATION: Final = "root-rotation"
 """The agent follows a rotation of the root CA. No task needs this; a rotation requires it on every node."""

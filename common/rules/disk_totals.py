@@ -22,20 +22,20 @@ class Totals(NamedTuple):
 def image_totals(
     layers_of: Mapping[str, Sequence[str]], layer_bytes: Mapping[str, int], used_image_ids: Iterable[str]
 ) -> Totals:
-    """`layers_of` is by image id. A layer that several images share counts once."""
+    """Total the images, counting a shared layer once. `layers_of` is keyed by image id."""
     used = layers_of.keys() & used_image_ids
     used_layers = {layer for image_id in used for layer in layers_of[image_id]}
     return Totals("Images", len(layers_of), len(used), *_size_and_reclaimable(layer_bytes, used_layers))
 
 
 def container_totals(states: Mapping[str, str], sizes: Mapping[str, int]) -> Totals:
-    """Both mappings are by container id. The states are Docker's."""
+    """Total the containers. Both mappings are keyed by container id, and `states` has Docker's state names."""
     running = {id for id, state in states.items() if state in ("running", "paused")}
     return Totals("Containers", len(states), len(running), *_size_and_reclaimable(sizes, running))
 
 
 def volume_totals(containers_of: Mapping[str, Collection[str]], sizes: Mapping[str, int]) -> Totals:
-    """Both mappings are by volume name."""
+    """Total the volumes. Both mappings are keyed by volume name."""
     mounted = {name for name, containers in containers_of.items() if containers}
     return Totals("Local Volumes", len(containers_of), len(mounted), *_size_and_reclaimable(sizes, mounted))
 

@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 from pyswarm.proto.v1.types_pb2 import LogLines
 
-_Output = tuple[str, str, str]
+_StreamKey = tuple[str, str, str]
 """A task's id, the container's name and the stream."""
 
 
 class LogDeduplicator:
     def __init__(self) -> None:
-        self._last: dict[_Output, tuple[float, int]] = {}
-        self._to_skip: dict[_Output, tuple[float, int]] = {}
+        self._last: dict[_StreamKey, tuple[float, int]] = {}
+        self._to_skip: dict[_StreamKey, tuple[float, int]] = {}
 
     @property
     def latest(self) -> float:
@@ -28,7 +28,7 @@ class LogDeduplicator:
 
     def restart(self, task_id: str = "") -> None:
         """Note that reading restarts, so that the next lines may be repeats: for one task, or for all."""
-        self._to_skip.update({output: last for output, last in self._last.items() if task_id in ("", output[0])})
+        self._to_skip.update({key: last for key, last in self._last.items() if task_id in ("", key[0])})
 
     def filter_new(self, message: LogMessage) -> LogMessage | None:
         """Return the undelivered part of a message and mark it as delivered; None if all of it was delivered."""
@@ -44,27 +44,27 @@ class LogDeduplicator:
         return with_chunks(message, remaining) if message.pieces else message
 
     def _filter_chunk(self, message: LogMessage, chunk: LogLines) -> LogLines | None:
-        output, at = (message.task_id, message.container, chunk.stream), chunk.timestamp
+        key, at = (message.task_id, message.container, chunk.stream), chunk.timestamp
         lines = chunk.data.count(b"\n") + 1
-        if output in self._to_skip:
-            last_at, count = self._to_skip[output]
+        if key in self._to_skip:
+            last_at, count = self._to_skip[key]
             if at < last_at:
                 return None
             if at == last_at and count:
-                self._to_skip[output] = (last_at, max(0, count - lines))
+                self._to_skip[key] = (last_at, max(0, count - lines))
                 if lines <= count:
                     return None
                 chunk = LogLines(timestamp=at, stream=chunk.stream, data=chunk.data.split(b"\n", count)[-1])
                 lines -= count
             else:
                 # Stop comparing once past the repeats, because a node's clock may be set back.
-                del self._to_skip[output]
-        self._record(output, at, lines)
+                del self._to_skip[key]
+        self._record(key, at, lines)
         return chunk
 
-    def _record(self, output: _Output, at: float, lines: int) -> None:
-        last_at, count = self._last.get(output, (at, 0))
-        self._last[output] = (at, count + lines if at == last_at else lines)
+    def _record(self, key: _StreamKey, at: float, lines: int) -> None:
+        last_at, count = self._last.get(key, (at, 0))
+        self._last[key] = (at, count + lines if at == last_at else lines)
 
 
 def chunks_of(message: LogMessage) -> list[LogLines]:

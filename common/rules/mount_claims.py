@@ -22,7 +22,7 @@ _NODE_FILE_SYSTEMS: Final = frozenset({"tmpfs", "ramfs", "overlay"})
 
 
 class Scope(Enum):
-    """The tasks for which one key refers to the same data."""
+    """Which tasks reach the same data when their claims have the same key."""
 
     NODE = "those on one node"
     HOST_PATH = "those on one node, and perhaps others: the administrator may have mounted a server there"

@@ -38,13 +38,13 @@ def node_condition_of(error: BaseException | None) -> str:
                 return _RESOURCE_ERRORS[error.errno]
             # EIO without a file name may come from a terminal, or be a TLS error with the same number.
             is_disk_error = error.errno in _DISK_ERRORS and (error.errno != errno.EIO or error.filename)
-            if is_disk_error and not _names_foreign_path(error):
+            if is_disk_error and not _is_about_task_path(error):
                 return _DISK_ERRORS[error.errno]
         error = error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__
     return ""
 
 
-def _names_foreign_path(error: OSError) -> bool:
+def _is_about_task_path(error: OSError) -> bool:
     """Return whether the error is about a path that the task chose, such as the source of a bind mount."""
     path = error.filename.decode(errors="replace") if isinstance(error.filename, bytes) else str(error.filename)
     return path.startswith("/") and not any(directory in f"{path}/" for directory in _NODE_DIRECTORIES)

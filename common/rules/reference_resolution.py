@@ -92,10 +92,9 @@ def may_be_shown_id(reference: str) -> bool:
 def task_candidate(
     task: "Task", service: "Service | None", node: "Node | None", *, former_name: str = "", docker_slots: bool = False
 ) -> Candidate:
-    """`former_name` is the name of a service that has been removed.
+    """Build a task's candidate. `former_name` is used as the service's name if the service has been removed.
 
-    Docker's API numbers the slots of a replicated job from 0, and pyswarm from 1: `docker_slots` selects Docker's
-    numbering.
+    Docker's API numbers a replicated job's slots from 0, and pyswarm from 1. `docker_slots` selects Docker's numbering.
     """
     service_name = service.spec.name if service is not None else former_name or task.service_id
     node_names = (task.node_id, node.description.hostname, node.spec.name) if node is not None else (task.node_id,)
@@ -111,7 +110,7 @@ def task_candidate(
 
 
 def container_candidate(container: runtime_pb2.Container, *, hostname: str = "") -> Candidate:
-    """`hostname` is that of the container's node."""
+    """Build a container's candidate. `hostname` is its node's hostname."""
     labels = container.config.labels
     candidate = named_candidate(
         container.id,

@@ -90,5 +90,5 @@ def _wait_of(node: Node, phase: RotationPhase, *, bundle_digest: str, issuer_dig
 
 
 def _runs_manager(node: Node) -> bool:
-    """True from the start of a promotion to the end of a demotion."""
+    """Whether the node runs a manager daemon, which it does from the start of a promotion to the end of a demotion."""
     return node.role is Role.MANAGER or node.manager_status is not None

@@ -25,7 +25,7 @@ UNPACK_SECONDS_MAX: Final = 300.0
 """Unpacking reports no bytes, so it counts as progress for this long whatever the progress deadline is."""
 
 PORT_STALL_SECONDS_MIN: Final = 2 * PORT_WAIT_SECONDS
-"""The shortest progress deadline while a port of a task is awaited: a short one must not end that wait early."""
+"""The minimum progress deadline for a task that has yet to open a port, so that the port wait can run out first."""
 
 _MISSED_REPORTS_MAX: Final = 3
 _UNITS: Final = {"MB": 1_000_000, "kB": 1000}
@@ -156,5 +156,5 @@ def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_s
 
 
 def _is_held_for_ports(status: TaskStatus) -> bool:
-    """An agent reports the listeners of a task that is not running yet only once its checks have passed."""
+    """Whether the task has passed its checks and waits only for its ports: only then does it report listeners."""
     return status.state is TaskState.STARTING and status.listeners is not None and not status.err

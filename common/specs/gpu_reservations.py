@@ -30,9 +30,9 @@ def with_gpus_reserved(task: TaskSpec, *, before: int = 0) -> TaskSpec:
     return replace(task, resources=_with_gpus(task.container_spec, task.resources, before), companions=companions)
 
 
-def _with_gpus(container: ContainerSpec, resources: ResourceRequirements, before: int) -> ResourceRequirements:
+def _with_gpus(container: ContainerSpec, resources: ResourceRequirements, previous_count: int) -> ResourceRequirements:
     count, reserved = requested_gpu_count(container.confinement), resources.reservations
-    if not count and not before:
+    if not count and not previous_count:
         return resources
     others = tuple(need for need in reserved.generic if need.kind != GPU)
     generic = (*others, GenericResource(GPU, count)) if count else others

@@ -325,7 +325,7 @@ def _gelf_address(text: str) -> LogAddress:
 
 
 def _fluentd_address(text: str) -> LogAddress:
-    """Docker usually takes HOST:PORT without a scheme."""
+    """Parse a fluentd address. As in Docker, the scheme is optional."""
     url = text if "://" in text else f"tcp://{text}"
     return parse_address(url, of="fluentd", kinds=("tcp", "unix"), port=_FLUENTD_PORT)
 

@@ -36,12 +36,12 @@ def check_keeps_newer_fields(stored: ServiceSpec, updated: ServiceSpec) -> None:
 
 
 def has_stripped_task_volume(updated: ServiceSpec) -> bool:
-    """An older client reads a task volume as a tmpfs with a source, and writes that back. Validation refuses it."""
+    """Whether an older client has turned a task volume into a tmpfs with a source, which validation refuses."""
     return any(mount.type is MountType.TMPFS and mount.source for mount in updated.task_template.container_spec.mounts)
 
 
 def _newer_fields(spec: ServiceSpec) -> list[str]:
-    """The settings of companions are not listed: the field `companions` stands for all of them."""
+    """Return the newer fields that the spec uses. All companion settings are reported as the one field `companions`."""
     template = replace(spec.task_template, companions=(Companion(),) if spec.task_template.companions else ())
     used = names_used(replace(spec, task_template=template), frozenset(_LABELS))
     return [label for name, label in _LABELS.items() if name in used]

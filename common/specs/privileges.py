@@ -108,7 +108,7 @@ def _allows(policy: Allowance, privilege: Privilege) -> bool:
 
 
 def _has_gpus(node: NodeDescription) -> bool:
-    """GPUs that are only counted, not named, cannot be injected into a container."""
+    """Whether the node has named GPUs. GPUs that are listed only as a count cannot be injected into a container."""
     return any(resource.kind == GPU and resource.name for resource in node.resources.generic)
 
 

@@ -14,6 +14,6 @@ def replica_alias(name: str, *, ordinal: int) -> str:
 
 
 def without_condition(alias: str) -> str:
-    """Return the name in a replica's alias, and any other alias as it is."""
+    """Return the name inside a single-replica alias. Any other alias is returned unchanged."""
     match = _REPLICA_ALIAS.fullmatch(alias)
     return alias if match is None else match["name"]

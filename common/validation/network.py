@@ -167,7 +167,7 @@ def _subnets_problems(spec: NetworkSpec, *, derives_ipv6: bool) -> Iterator[Prob
             continue
         try:
             subnet = parse_usable_subnet(config.subnet)
-            _check_parts(config, subnet, derives_ipv6=derives_ipv6)
+            _check_subnet_addresses(config, subnet, derives_ipv6=derives_ipv6)
         except InvalidArgument as error:
             yield Problem(error.message, error.remedy)
             continue
@@ -184,7 +184,7 @@ def _subnets_problems(spec: NetworkSpec, *, derives_ipv6: bool) -> Iterator[Prob
         yield Problem("the IPv6 gateway does not match the IPv4 gateway", _DERIVED_IPV6_REMEDY)
 
 
-def _check_parts(config: Subnet, subnet: AnySubnet, *, derives_ipv6: bool) -> None:
+def _check_subnet_addresses(config: Subnet, subnet: AnySubnet, *, derives_ipv6: bool) -> None:
     """Raise InvalidArgument for a range or an address that is outside its subnet."""
     if derives_ipv6 and subnet.version == 6 and (config.ip_range or config.aux_addresses):
         raise InvalidArgument(

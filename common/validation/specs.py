@@ -47,7 +47,7 @@ from pyswarm.proto.model.states import FailureAction, PlacementStrategy, Publish
 
 GROUP_ID_MAX: Final = 2**32 - 2
 MAX_REPLICAS: Final = 1_000_000
-"""More than any cluster holds: catches a typo that would make the orchestrator create that many tasks."""
+"""This is more than any cluster can run. It catches typos that would create a huge number of tasks."""
 
 MAX_SERVICE_BYTES: Final = 500 * 1024
 """A service is stored with its current and previous spec, and written with its revision. All of that must fit in one
@@ -193,7 +193,7 @@ def _mode_problems(mode: ServiceMode) -> Iterator[Problem]:
 
 
 def _job_problems(spec: ServiceSpec) -> Iterator[Problem]:
-    """A changed job is run again instead of getting a rolling update (SwarmKit controlapi/service.go)."""
+    """Reject update settings: a changed job is run again, not updated (SwarmKit controlapi/service.go)."""
     if not spec.mode.is_job:
         return
     # The progress deadline is allowed, because it also limits how long the CLI waits for a job.

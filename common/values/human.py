@@ -49,7 +49,7 @@ def size(count: int, digits: int = 3) -> str:
     """Format bytes in decimal units: 4270000 → `4.27MB`. Some of Docker's lists use four significant digits."""
     value = float(count)
     for unit in ("B", "kB", "MB", "GB", "TB"):
-        if value < 999.5:  # more would be rounded to four digits
+        if value < 999.5:  # a larger value would round up to 1000
             return f"{value:.{digits}g}{unit}"
         value /= 1000
     return f"{value:.{digits}g}PB"

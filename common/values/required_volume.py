@@ -4,7 +4,7 @@ from msgspec import Struct
 
 
 class RequiredVolume(Struct, frozen=True, omit_defaults=True):
-    """`service` wrote the volume on this node, or an earlier service of that name did if `is_inherited` is set."""
+    """`service` has data in the volume. `is_inherited` means that an earlier service of the same name wrote it."""
 
     service: str
     is_inherited: bool = False

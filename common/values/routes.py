@@ -97,7 +97,7 @@ def _to_punycode(host: str) -> str:
             return label
         return "xn--" + label.encode("punycode").decode()
 
-    # One character at a time, because str.lower() gives a sigma at the end of a word another form.
+    # Lowercase each character separately, because str.lower() uses a special form for a word-final Greek sigma.
     lowered = "".join(map(str.lower, unicodedata.normalize("NFKC", host)))
     return ".".join(map(encode, unicodedata.normalize("NFC", lowered).split(".")))
 

@@ -67,10 +67,10 @@ def format_duration(seconds: float) -> str:
     if nanoseconds < 10**9:
         for unit, size in (("ms", 10**6), ("us", 10**3), ("ns", 1)):
             if nanoseconds >= size:
-                return f"{_plain(Decimal(nanoseconds) / size)}{unit}"
+                return f"{_format_decimal(Decimal(nanoseconds) / size)}{unit}"
     minutes, rest = divmod(nanoseconds, 60 * 10**9)
     hours, minutes = divmod(minutes, 60)
-    seconds_text = f"{_plain(Decimal(rest) / 10**9)}s" if rest or not (hours or minutes) else ""
+    seconds_text = f"{_format_decimal(Decimal(rest) / 10**9)}s" if rest or not (hours or minutes) else ""
     return f"{f'{hours}h' if hours else ''}{f'{minutes}m' if minutes else ''}{seconds_text}"
 
 
@@ -110,9 +110,9 @@ def parse_nano_cpus(text: str) -> int:
 
 
 def format_nano_cpus(nano_cpus: int) -> str:
-    return _plain(Decimal(nano_cpus) / NANO_CPUS_PER_CPU)
+    return _format_decimal(Decimal(nano_cpus) / NANO_CPUS_PER_CPU)
 
 
-def _plain(value: Decimal) -> str:
+def _format_decimal(value: Decimal) -> str:
     text = format(value, "f")
     return text.rstrip("0").rstrip(".") if "." in text else text

@@ -18,7 +18,7 @@ _STATES = {"pending": MachineState.STARTING, "running": MachineState.RUNNING, "s
 
 
 def machine_of(instance: Mapping[str, Any], *, lifecycle: str) -> Machine:
-    """Pure. `lifecycle` is the Auto Scaling state: to EC2, an instance held by the lifecycle hook is still running."""
+    """Convert an instance (pure). `lifecycle` is its Auto Scaling state: EC2 shows it running during the hook."""
     state = _STATES.get(instance["State"]["Name"], MachineState.STOPPED)
     return Machine(
         id=instance["InstanceId"],

@@ -295,7 +295,7 @@ def _counts(desired: DesiredCluster) -> dict[Role, int]:
 
 
 def _tagged_resources(api: AwsApi, stack: str) -> list[str]:
-    """Query each service directly: AWS's tag search lists deleted resources for hours."""
+    """List the stack's resources by querying each service: AWS's tag search lists deleted resources for hours."""
     tag_filter = {"Name": f"tag:{config.CLUSTER_TAG}", "Values": [stack]}
     names = [f"the instance {item['InstanceId']}" for item in instances(api, tag_filter, NOT_TERMINATED)]
     for label, action, key, id_field in _TAGGED_RESOURCES:

@@ -149,7 +149,7 @@ class Stack:
         return events[::-1]
 
     def _state(self, name_or_id: str) -> StackState:
-        """A deleted stack can only be looked up by its id."""
+        """Return the stack's state. A deleted stack can be looked up only by its id."""
         (stack,) = self.api.call("cloudformation", "describe_stacks", StackName=name_or_id)["Stacks"]
         parameters = {p["ParameterKey"]: p.get("ParameterValue", "") for p in stack.get("Parameters", ())}
         outputs = {p["OutputKey"]: p["OutputValue"] for p in stack.get("Outputs", ())}

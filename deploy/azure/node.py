@@ -124,7 +124,7 @@ class AzureCloud:
         self._clock = clock
         self._tokens: dict[str, _Token] = {}
         self._name = ""
-        self._events_seconds = _FIRST_EVENTS_SECONDS
+        self._events_timeout = _FIRST_EVENTS_SECONDS
 
     async def identity(self) -> Identity:
         what = "read the machine's metadata"
@@ -160,8 +160,8 @@ class AzureCloud:
 
     async def notice(self) -> TerminationNotice | None:
         name = self._name or (await self.identity()).id
-        scheduled = (await self._metadata("read scheduled events", _EVENTS, seconds=self._events_seconds)).read(_Events)
-        self._events_seconds = _TIMEOUT_SECONDS
+        scheduled = (await self._metadata("read scheduled events", _EVENTS, seconds=self._events_timeout)).read(_Events)
+        self._events_timeout = _TIMEOUT_SECONDS
         # A machine receives the events of its whole scale set.
         notices = [
             TerminationNotice(

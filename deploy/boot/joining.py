@@ -1,7 +1,7 @@
 """Decide a machine's next step towards founding or joining the cluster. Pure.
 
-Managers claim numbered attempts to found it, called terms. There are never two clusters: a term has one outcome, the
-next term begins only if it is "not founded", and machines join only if it is "founded". Clocks only time out claims.
+Founding is attempted in numbered terms, each claimed by one manager. A term has one outcome: after "not founded" the
+next term begins, and after "founded" machines join. So there are never two clusters. Clocks only time out claims.
 """
 
 from dataclasses import dataclass, field
@@ -25,8 +25,8 @@ class BootState(Struct, frozen=True):
     was_member: bool = False
     last_signal: str = msgspec.field(default="", name="told")
     """The outcome last reported to the cloud's deployment service: `failure` or `success`."""
-    retired_in: str = ""
-    """The id of the boot in which a termination notice arrived."""
+    retired_in: str = msgspec.field(default="", name="retired_in")
+    """The boot id at the time of a termination notice, so that the machine does not rejoin until it reboots."""
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class NodeStatus:
 
 @dataclass(frozen=True)
 class Term:
-    """The machine's own term while it is founding; otherwise the first term not known to have failed."""
+    """An attempt to found the cluster: this machine's own, or else the first one that is not known to have failed."""
 
     number: int = 1
     claim: Claim | None = None

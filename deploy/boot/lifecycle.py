@@ -77,7 +77,7 @@ class Lifecycle:
     async def run(self) -> None:
         """Return when the machine has left after a termination notice."""
         if self.files.read().retired_in == self.files.boot_id:
-            notice = await self._notice()
+            notice = await self._wait_for_notice()
         else:
             waiting, is_node = DeduplicatedLog("waiting"), asyncio.Event()
             async with asyncio.TaskGroup() as group:
@@ -85,12 +85,12 @@ class Lifecycle:
                     group.create_task(self._maintain_membership(waiting, is_node)),
                     group.create_task(self._signal_outcome(waiting, is_node)),
                 ]
-                notice = await self._notice()
+                notice = await self._wait_for_notice()
                 for task in tasks:
                     task.cancel()
         await self._handle_termination(notice)
 
-    async def _notice(self) -> TerminationNotice:
+    async def _wait_for_notice(self) -> TerminationNotice:
         return await _poll_logged(
             self.cloud.notice, event="failed to read termination notices", pause_seconds=NOTICE_POLL_SECONDS
         )
@@ -159,7 +159,7 @@ class Lifecycle:
         )
         self.files.write(replace(self.files.read(), retired_in=self.files.boot_id))
         try:
-            if await self._has_stepped_down(min(STEP_DOWN_SECONDS, max(notice.seconds_left / 2, RETRY_SECONDS))):
+            if await self._try_step_down(min(STEP_DOWN_SECONDS, max(notice.seconds_left / 2, RETRY_SECONDS))):
                 await self.machine.leave(seconds_left=deadline - now())
                 log.info("this machine has left")
         except SwarmError as error:
@@ -167,7 +167,7 @@ class Lifecycle:
         release = partial(self.cloud.release, notice)
         await retry_logged(release, event="failed to release this machine to the cloud", pause_seconds=RETRY_SECONDS)
 
-    async def _has_stepped_down(self, seconds: float) -> bool:
+    async def _try_step_down(self, seconds: float) -> bool:
         try:
             async with asyncio.timeout(seconds):
                 return await _poll_logged(

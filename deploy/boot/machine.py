@@ -24,9 +24,7 @@ from pyswarm.proto.errors import FailedPrecondition, JoinTokenInvalid
 log = get_logger(__name__)
 
 FOLLOWER_SECONDS = 120.0
-"""How often followers update the shared store. They must, because the leader may be a promoted worker, which has no
-write access to it.
-"""
+"""How often followers update the shared store, in case the leader is a promoted worker without write access."""
 
 SECRETS_SECONDS = 60.0
 """How often secrets are compared while the tokens are unchanged: clouds charge for each read."""

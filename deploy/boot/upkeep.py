@@ -20,7 +20,7 @@ class Manager:
     node_id: str
     address: str
     is_cloud_managed: bool
-    """Whether it joined by itself. A manager that was added manually must be removed manually."""
+    """Whether the boot service joined it to the cluster. A manager that was added manually must be removed manually."""
     is_reachable: bool
     down_since: float | None = None
 

@@ -37,7 +37,7 @@ class ForkServer:
     def run(
         self, arguments: Sequence[str], *, host: int, environment: Mapping[str, str], timeout_seconds: float, input: str
     ) -> subprocess.CompletedProcess[str]:
-        """Run `pyswarm ARGUMENTS` in the namespaces of process `host`. Raises subprocess.TimeoutExpired."""
+        """Run `pyswarm ARGUMENTS` in the namespaces of the pid `host`. Raises subprocess.TimeoutExpired."""
         request = {"arguments": arguments, "host": host, "environment": dict(environment)}
         streams = [os.memfd_create(name) for name in ("stdin", "stdout", "stderr")]
         status_pipe, status_writer = os.pipe()

@@ -43,11 +43,11 @@ class Lab:
         self.directory = directory
         self.switch = Switch()
         self.registry: ProcessHandle | None = None
-        self._commands = ForkServer()
+        self._fork_server = ForkServer()
         self.hosts: dict[str, LabHost] = {host.name: self._new_host(host) for host in plan.hosts}
 
     def _new_host(self, host: HostPlan) -> LabHost:
-        return LabHost(self.plan, host, self.directory / "hosts" / host.name, self.switch, self._commands)
+        return LabHost(self.plan, host, self.directory / "hosts" / host.name, self.switch, self._fork_server)
 
     # -- loading and saving
 
@@ -243,7 +243,7 @@ class Lab:
         """Stop every host and remove everything that the lab created on this machine."""
         with ThreadPoolExecutor(max_workers=8) as pool:
             list(pool.map(lambda host: host.kill(), self.hosts.values()))
-        self._commands.close()
+        self._fork_server.close()
         if self.registry is not None:
             self.registry.kill()
         self.switch.stop()

@@ -64,13 +64,13 @@ class Switch:
     def ip(self, *arguments: str) -> None:
         subprocess.run(self.command("ip", *arguments), check=True, capture_output=True, text=True)
 
-    def attach(self, port: str, pid: int, address: str) -> None:
+    def attach(self, host: str, pid: int, address: str) -> None:
         """Give the namespace of process `pid` an `eth0` with `address`, wired to the bridge."""
         # A host that was just killed may still have its port, since the kernel destroys namespaces in the background. A
         # missing port is not an error; any other problem surfaces in the next commands.
-        subprocess.run(self.command("ip", "link", "delete", _port(port)), check=False, capture_output=True)
-        self.ip("link", "add", _port(port), "type", "veth", "peer", "name", "eth0", "netns", str(pid))
-        self.ip("link", "set", _port(port), "master", BRIDGE, "up")
+        subprocess.run(self.command("ip", "link", "delete", _port(host)), check=False, capture_output=True)
+        self.ip("link", "add", _port(host), "type", "veth", "peer", "name", "eth0", "netns", str(pid))
+        self.ip("link", "set", _port(host), "master", BRIDGE, "up")
         inside = ["nsenter", "--target", str(pid), "--net", "--", "ip"]
         for arguments in (
             ["address", "add", address, "dev", "eth0"],
@@ -79,11 +79,11 @@ class Switch:
         ):
             subprocess.run([*inside, *arguments], check=True, capture_output=True, text=True)
 
-    def isolate(self, port: str) -> None:
-        self.ip("link", "set", _port(port), "nomaster")
+    def isolate(self, host: str) -> None:
+        self.ip("link", "set", _port(host), "nomaster")
 
-    def rejoin(self, port: str) -> None:
-        self.ip("link", "set", _port(port), "master", BRIDGE)
+    def rejoin(self, host: str) -> None:
+        self.ip("link", "set", _port(host), "master", BRIDGE)
 
 
 def _port(host: str) -> str:

@@ -209,7 +209,7 @@ class ProviderContext:
 
 @dataclass(frozen=True)
 class ProviderSpec:
-    """A provider's description, available before it is opened. Its module imports no optional library."""
+    """A provider's description, available before it is opened. Its module must not import optional libraries."""
 
     example: str
     """The example arguments for `pyswarm deploy up PROVIDER` in the help."""

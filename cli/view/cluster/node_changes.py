@@ -15,7 +15,7 @@ from pyswarm.proto.model.states import Availability, NodeState, TaskState, Volum
 
 
 def stranded_service_warnings(node: Node, spec: NodeSpec, tasks: TaskList, nodes: Sequence[Node]) -> Iterator[str]:
-    """Yield a warning for each service that the new spec evicts and that has no other node or leaves data behind.
+    """Yield a warning for each service that the new spec evicts, if it has no other node or leaves data behind.
 
     `tasks` has the node's tasks. Resources are not checked, so other services may also be unable to run elsewhere.
     """

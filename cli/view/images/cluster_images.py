@@ -36,9 +36,9 @@ def _row(image: pb.ClusterImageStatus, now: float, full_digest: bool) -> Row:
         "PushedAt": rfc3339_micros(image.pushed_at),
         "PushedSince": ago(image.pushed_at, now),
         "Size": size(image.size_bytes),
-        "Keepers": ", ".join(map(_holder, image.keepers)),
+        "Keepers": ", ".join(map(_holder_text, image.keepers)),
     }
 
 
-def _holder(holder: pb.ImageHolder) -> str:
+def _holder_text(holder: pb.ImageHolder) -> str:
     return holder.name + (" (down)" if holder.is_down else "" if holder.has_it else " (fetching)")

@@ -13,12 +13,12 @@ _SETTING = "images.remove-above-percent in config.toml"
 
 
 class GcPlan(Struct, frozen=True):
-    """The garbage collector's plan. It starts removing images when the disk is `mark_percent` full.
+    """The garbage collector's plan. It starts removing images when the disk is `threshold_percent` full.
 
     The mappings are keyed by image id. `freed_bytes` is in removal order, and `keep_reasons` covers the other images.
     """
 
-    mark_percent: int
+    threshold_percent: int
     used_bytes: int
     free_bytes: int
     freed_bytes: Mapping[str, int]
@@ -29,9 +29,9 @@ class GcPlan(Struct, frozen=True):
 def gc_note(plan: GcPlan) -> str:
     total = max(1, plan.used_bytes + plan.free_bytes)
     state = f"The disk is {-(-100 * plan.used_bytes // total)}% full."
-    if not plan.mark_percent:
+    if not plan.threshold_percent:
         return f"{state} Image garbage collection is disabled ({_SETTING})."
-    headroom = total * plan.mark_percent // 100 - plan.used_bytes
+    headroom = total * plan.threshold_percent // 100 - plan.used_bytes
     when = f"after another {size(headroom)}" if headroom > 0 else "which is exceeded"
     removable = (
         f"{len(plan.freed_bytes)} can be removed, freeing {size(sum(plan.freed_bytes.values()))}"
@@ -39,8 +39,8 @@ def gc_note(plan: GcPlan) -> str:
         else "none can be removed now"
     )
     return (
-        f"{state} Old images are removed at {plan.mark_percent}% ({_SETTING}), {when}: {removable}. Run `pyswarm "
-        "system df -v` for details."
+        f"{state} Old images are removed at {plan.threshold_percent}% ({_SETTING}), {when}: {removable}. "
+        "Run `pyswarm system df -v` for details."
     )
 
 
@@ -50,7 +50,7 @@ def gc_rows(plan: GcPlan, images: Sequence[StoredImage], *, now: float) -> list[
     rows = sorted(image_rows(images, now=now, no_trunc=True), key=lambda row: ranks.get(row["ID"], len(ranks) + 1))
 
     def gc_status(image: str) -> str:
-        if not plan.mark_percent or image not in ranks:
+        if not plan.threshold_percent or image not in ranks:
             return f"stays: {plan.keep_reasons.get(image, 'nothing is removed here')}"
         return f"leaves as number {ranks[image]}, frees {size(plan.freed_bytes[image])}"
 

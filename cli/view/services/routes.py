@@ -30,7 +30,7 @@ ROUTE_COLUMNS: Final = (
 
 
 class RouteReport(Struct, frozen=True):
-    """A plain HTTP route has no certificate. `port_problem` has its remedy on a second line."""
+    """A route and its status. `certificate` is None for plain HTTP. `port_problem` has its remedy on a second line."""
 
     route: Route
     service_id: str

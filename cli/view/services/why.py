@@ -27,8 +27,8 @@ def explanation_text(explanation: pb.Explanation, *, now: float) -> str:
 
 def _groups(groups: Sequence[pb.NodeGroup]) -> str:
     """Render one line per group of nodes. Filters that reject no node are omitted."""
-    refusing = {verdict.filter for group in groups for verdict in group.verdicts if verdict.refusal}
-    filters = [verdict.filter for verdict in groups[0].verdicts if verdict.filter in refusing]
+    rejecting_filters = {verdict.filter for group in groups for verdict in group.verdicts if verdict.refusal}
+    filters = [verdict.filter for verdict in groups[0].verdicts if verdict.filter in rejecting_filters]
     rows = []
     for group in groups:
         results = {v.filter: v.refusal or "ok" for v in group.verdicts}

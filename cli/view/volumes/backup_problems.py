@@ -17,7 +17,10 @@ class BackupOverview(Struct, frozen=True):
 
 
 class BackupProblem(NamedTuple):
-    """`state` is "failed", "overdue", "paused", "lost" or a `VolumeProblem`'s kind. `message` has cause and remedy."""
+    """A problem with a volume or a backup target. `message` has the cause and the remedy.
+
+    `state` is "failed", "overdue", "paused", "lost", or the kind of a `VolumeProblem`.
+    """
 
     kind: Literal["target", "volume"]
     name: str

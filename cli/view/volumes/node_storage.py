@@ -107,7 +107,7 @@ def _row_order(row: Row) -> tuple[object, ...]:
 def node_totals_rows(
     reports: Iterable[tuple[Node, pb.NodeStorageReport]], filters: Filters, copies: Mapping[str, Totals]
 ) -> list[Row]:
-    """`copies` has the totals of retained copies by node id, which come from the managers rather than the node."""
+    """Return each node's disk usage. `copies` has the managers' totals of retained copies, by node id."""
     rows: list[Row] = []
     for node, report in reports:
         totals = [Totals(t.kind, t.objects, t.active, t.size_bytes, t.reclaimable_bytes) for t in report.totals]

@@ -12,7 +12,7 @@ from pyswarm.common.values.human import ago, size
 
 OLD_SECONDS: Final = 7 * 86_400
 RETAINED_COPIES: Final = "Retained Copies"
-"""The type in `system df --nodes`."""
+"""The value of the TYPE column in `system df --nodes`."""
 
 KEEP_REMEDY: Final = "The volume's own data is not usable now, so a copy may be the newest data that is left."
 
@@ -26,7 +26,7 @@ class CopiesNotice(NamedTuple):
 
 
 def copies_notice(report: VolumeReport, *, now: float) -> CopiesNotice | None:
-    """Describe a volume's copies, except for expiring ones and diverged ones, which the managers report separately."""
+    """Describe a volume's copies. Expiring copies are omitted, as are diverged copies, which the managers report."""
     copies = [copy for copy in report.retained_copies if copy.expires_at < now and not copy.is_diverged]
     if not copies:
         return None

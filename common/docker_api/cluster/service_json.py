@@ -48,17 +48,17 @@ def service_json(service: Service, networks: Mapping[str, Network], *, replicas:
         )
     job = service.job_status
     if service.spec.mode.is_job:
-        result["JobStatus"] = _run(job)
+        result["JobStatus"] = _job_run(job)
     if service.spec.schedule is not None:
         cron = service.cron
         result["CronStatus"] = without_empty(
             {"LastMoment": rfc3339_micros(cron.last_at) if cron.last_at else None, "Message": cron.message}
         )
-        result["EarlierRuns"] = [_run(run) for run in service.runs]
+        result["EarlierRuns"] = [_job_run(run) for run in service.runs]
     return without_empty(result)
 
 
-def _run(run: JobStatus) -> Json:
+def _job_run(run: JobStatus) -> Json:
     return without_empty(
         {
             "JobIteration": {"Index": run.iteration},

@@ -14,10 +14,10 @@ from pyswarm.proto.model.states import TaskState
 def task_json(
     task: Task, revision: Revision | None, networks: Mapping[str, Network], *, spec: Json | None = None
 ) -> Json:
-    """Return a task; `networks` are the stored ones by their ids, `spec` replaces its template."""
+    """Return the task's JSON. `networks` is keyed by id. If `spec` is given, it replaces the revision's template."""
     status, container = task.status, task.status.container_status
-    uses = revision.task_template.networks if revision is not None else ()
-    stored = [use for use in uses if use.network_id not in BUILT_IN]
+    network_refs = revision.task_template.networks if revision is not None else ()
+    stored = [use for use in network_refs if use.network_id not in BUILT_IN]
     return without_empty(
         {
             **meta_json(task),

@@ -31,7 +31,7 @@ RUNTIMES: Final = ("runc", "io.containerd.runc.v2", "pyswarm")
 DEFAULT_GRACE_SECONDS: Final = 10
 ATTACH_FIELDS: Final = ("AttachStdin", "AttachStdout", "AttachStderr")
 """These only record which streams the client attaches to at start; the node ignores them."""
-_REFUSED: Final = {
+_UNSUPPORTED_FIELDS: Final = {
     "StorageOpt": ("--storage-opt is not supported", "Limit what it writes with --tmpfs or a volume."),
     "Cgroup": ("HostConfig.Cgroup is not supported", "Give both containers the same CgroupParent."),
     "IOMaximumIOps": (
@@ -57,12 +57,12 @@ def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tu
     body.flag("ArgsEscaped")  # validated only: it applies to Windows, and inspect echoes it
     body.texts("OnBuild")  # validated only: a later `commit` reads it
     endpoints, ports, warnings = endpoints_of(body, version), port_bindings(host), limit_warnings(host, version)
-    is_on_node = endpoints[0].network == OF_THE_NODE
-    if ports and is_on_node:
+    is_host_network = endpoints[0].network == OF_THE_NODE
+    if ports and is_host_network:
         warnings.append("Published ports are discarded when using host network mode")
     restart, log = restart_of(host), host.inner("LogConfig")
     if host.flag("AutoRemove") and restart.name not in ("", "no"):
-        raise InvalidArgument("can't create 'AutoRemove' container with restart policy", remedy="Leave out either.")
+        raise InvalidArgument("can't create 'AutoRemove' container with restart policy", remedy="Set only one.")
     spec = StandaloneSpec(
         name=name.removeprefix("/"),
         container_spec=_container_spec(body, host, version),
@@ -73,9 +73,9 @@ def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tu
         stdin_once=body.flag("StdinOnce"),
         no_entrypoint="Entrypoint" in body and not _entrypoint(body),
         endpoints=endpoints,
-        ports=() if is_on_node else ports,
+        ports=() if is_host_network else ports,
         exposed_ports=exposed_ports(body),
-        publish_all=host.flag("PublishAllPorts") and not is_on_node,
+        publish_all=host.flag("PublishAllPorts") and not is_host_network,
         volumes_from=host.texts("VolumesFrom"),
         annotations=host.text_map("Annotations") if version >= (1, 43) else {},
         console_size=_console_size(host) if version >= (1, 42) else (),
@@ -85,7 +85,7 @@ def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tu
 
 
 def _refuse_unsupported(host: JsonObject) -> None:
-    for member, (message, remedy) in _REFUSED.items():
+    for member, (message, remedy) in _UNSUPPORTED_FIELDS.items():
         if host.value(member):
             raise InvalidArgument(message, remedy=remedy)
     if (runtime := host.text("Runtime")) not in ("", *RUNTIMES):

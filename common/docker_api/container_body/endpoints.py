@@ -44,7 +44,7 @@ def endpoints_of(body: JsonObject, version: tuple[int, int]) -> tuple[Standalone
         if not body.flag("NetworkDisabled") and (others := [name for name in configs if name not in (mode, "bridge")]):
             raise InvalidArgument(
                 f"container cannot be connected to {others[0]} and to the network mode {mode}",
-                remedy="Leave out either.",
+                remedy="Remove one of the two.",
             )
         return (StandaloneEndpoint(mode),)
     first, *rest = [endpoint_of(name, configs[name]) for name in sorted(configs, key=mode.__ne__)] or [
@@ -80,7 +80,7 @@ def _network(name: str) -> str:
 
 
 def _link(text: str) -> str:
-    """Inspect writes `/db:/web/alias`, and tools send that back."""
+    """Normalize a link to `name:alias`. Tools also send the form that inspect shows, `/db:/web/alias`."""
     name, _, alias = text.partition(":")
     name = name.removeprefix("/")
     return f"{name}:{alias.rpartition('/')[2] or name}"

@@ -121,12 +121,12 @@ class AwsCloud:
         return not exists
 
     async def _send(self, name: str, text: str, kind: str, **options: object) -> AwsResponse:
-        # An account's default may be the paid tier.
+        # Name the free tier explicitly, because an account's default may be the paid one.
         path = f"{self._settings['path']}/{name}"
         return await self._calls.ssm("PutParameter", Name=path, Value=text, Type=kind, Tier="Standard", **options)
 
 
 def _check_delivered(response: AwsResponse) -> None:
-    """Both services return a ValidationError when nothing is waiting for the signal (any more), which is harmless."""
+    """Raise unless the call succeeded. A ValidationError only means that nothing is waiting for the signal."""
     if response.code != "ValidationError":
         response.raise_for_error()

@@ -13,7 +13,7 @@ _TIMEOUT_MINUTES = 45
 
 _NAME = "pyswarm"
 _FINAL_STATES = ("Succeeded", "Failed", "Canceled")
-_WHAT = "deploy the template"
+_ACTION = "deploy the template"
 
 
 def deploy(group: ResourceGroup, parameters: Mapping[str, Any]) -> Any:
@@ -23,10 +23,10 @@ def deploy(group: ResourceGroup, parameters: Mapping[str, Any]) -> Any:
         "template": json.loads(TEMPLATE.read_text()),
         "parameters": {name: {"value": value} for name, value in parameters.items()},
     }
-    group.rest.manage("PUT", _path(group), body={"properties": properties}).checked(_WHAT)
+    group.rest.manage("PUT", _path(group), body={"properties": properties}).checked(_ACTION)
     result = _follow(group)
     if at(result, "provisioningState") != "Succeeded":
-        raise AzureError(_WHAT, at(result, "error") or {"message": "it was canceled"})
+        raise AzureError(_ACTION, at(result, "error") or {"message": "it was canceled"})
     return {name: at(output, "value") for name, output in (at(result, "outputs") or {}).items()}
 
 
@@ -45,8 +45,8 @@ def _path(group: ResourceGroup) -> str:
 def _follow(group: ResourceGroup) -> Any:
     reported: set[str] = set()
     remedy = "The deployment continues in Azure. Run the same command again to wait, or see `pyswarm deploy logs`."
-    for _ in group.rest.poll(_WHAT, minutes=_TIMEOUT_MINUTES, remedy=remedy):
-        properties = at(group.rest.manage("GET", _path(group)).checked(_WHAT).json, "properties")
+    for _ in group.rest.poll(_ACTION, minutes=_TIMEOUT_MINUTES, remedy=remedy):
+        properties = at(group.rest.manage("GET", _path(group)).checked(_ACTION).json, "properties")
         for operation in group.rest.list_all(
             "list the deployment's steps", f"{group.path}/deployments/{_NAME}/operations"
         ):

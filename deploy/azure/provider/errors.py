@@ -1,6 +1,6 @@
 """Convert Azure's errors to a cause and a remedy. Pure.
 
-Azure wraps the cause in errors that only read "see details", and sometimes embeds it as JSON in a message.
+Azure wraps the cause in errors that say only "see details", and sometimes embeds it as JSON in a message.
 """
 
 import json

@@ -65,7 +65,7 @@ def price_of(rest: RestClient, config: AzureConfig, desired: DesiredCluster) -> 
 
 
 def _is_linux(row: Any, *, is_spot: bool) -> bool:
-    """The price list also has rows for Windows, Cloud Services and low-priority Batch under the same size."""
+    """Whether a row is for Linux VMs, rather than Windows, Cloud Services or low-priority Batch of the same size."""
     product, sku = str(at(row, "productName")), str(at(row, "skuName"))
     is_other = "Windows" in product or "CloudServices" in product.replace(" ", "") or sku.endswith(" Low Priority")
     return not is_other and sku.endswith(" Spot") == is_spot

@@ -121,7 +121,7 @@ def _required_grants(group: ResourceGroup, hosts: Sequence[str]) -> list[Grant]:
 
 
 def _pull_role(registry: Any) -> str:
-    """A registry with repository permissions (ABAC) ignores AcrPull."""
+    """Return the role that allows pulls. A registry with repository permissions (ABAC) ignores AcrPull."""
     is_abac = at(registry, "properties", "roleAssignmentMode") == "AbacRepositoryPermissions"
     return _REPOSITORY_READER if is_abac else _ACR_PULL
 

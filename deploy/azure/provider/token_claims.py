@@ -29,7 +29,7 @@ def _address_warnings(claims: Any, admin_from: Sequence[str]) -> list[str]:
 
 
 def _mfa_warnings(claims: Any) -> list[str]:
-    """Only a user's token lists authentication methods, and it does not show whether the tenant requires MFA."""
+    """Warn if a user logged in without MFA. The token does not show whether the tenant requires it."""
     methods = at(claims, "amr")
     if not isinstance(methods, list) or "mfa" in methods:
         return []

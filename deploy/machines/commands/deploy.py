@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition
 
 
 class _NotOnWindows(click.Group):
-    """The commands use flock and exec. `--help` works everywhere."""
+    """A group that refuses to run on Windows, because its commands use flock and exec. `--help` still works."""
 
     def invoke(self, ctx: click.Context) -> object:
         if sys.platform == "win32" and not set(ctx.help_option_names) & set(ctx.args):

@@ -66,7 +66,7 @@ def _command(provider: str, spec: ProviderSpec) -> click.Command:
         options += [shared.package_option, shared.sha256_option]
     options += [*map(_flag, spec.options), shared.dry_run_option, shared.yes_option, shared.timeout_option]
     supported = {option.name for option in spec.options}
-    options += [_refused_flag(provider, option) for option in UNSUPPORTED_REMEDIES if option.name not in supported]
+    options += [_unsupported_flag(provider, option) for option in UNSUPPORTED_REMEDIES if option.name not in supported]
     text = f"{PROVIDERS[provider].help}. {_RESUME_HELP}"
     epilog = shared.example(f"up {provider} {spec.example}")
     return click.command(provider, cls=Command, help=text, epilog=epilog)(all_of(*options)(run))
@@ -83,7 +83,7 @@ def _flag(option: Option) -> shared.Decorator:
     )
 
 
-def _refused_flag(provider: str, option: Option) -> shared.Decorator:
+def _unsupported_flag(provider: str, option: Option) -> shared.Decorator:
     """Return a hidden flag for an unsupported option, which fails with a remedy."""
 
     def refuse(_context: click.Context, _parameter: click.Parameter, value: object) -> None:
