@@ -121,7 +121,8 @@ def main() -> None:
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     repair_timeouts()
-    gc.freeze()  # a collection that traversed all modules would count as activity and trigger the next one
+    # Otherwise each idle garbage collection would scan all modules, count as activity, and so trigger another.
+    gc.freeze()
     with asyncio.Runner(loop_factory=GrpcSelectorLoop) as runner:
         runner.run(serve(paths, sockets, settings))
 

@@ -18,7 +18,7 @@ QUORUM_LOST_ELECTIONS = 1.875
 
 @dataclass(frozen=True)
 class ManagerConfig:
-    """A manager's configuration. `join_remote` is set until this manager has joined an existing Raft group."""
+    """`join_remote` is set until this manager has joined a Raft group; `is_first` while it initializes a new one."""
 
     paths: NodePaths
     node_id: str

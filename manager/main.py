@@ -49,7 +49,6 @@ thread; with Python's default of 5 ms, one such wait took as long as ten writes.
 
 
 def main() -> None:
-    """Entry point of `pyswarm-manager`."""
     options = {"--unlock-keys-on-stdin": {"action": "store_true", "help": "read unlock keys, one per line, until EOF"}}
     arguments = read_arguments("pyswarm-manager", "the manager daemon; pyswarmd starts it on managers", options)
     # gRPC must not be imported before its core's log output is redirected.

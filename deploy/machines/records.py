@@ -29,9 +29,7 @@ _FORMAT = 1
 class DeploymentRecord:
     provider: str
     wish: DesiredCluster
-    """The desired cluster. The field keeps this name because it is the stored JSON key. Use `desired` and
-    `with_desired` instead.
-    """
+    """The desired cluster; `wish` is its key in the stored JSON. Use `desired` and `with_desired` instead."""
     options: Options
     cluster_id: str = ""
     """Empty until a cluster exists. Once set, no second cluster is created and other clusters' nodes are ignored."""

@@ -21,7 +21,7 @@ COMMAND_SECONDS = 180.0
 _SCRIPTS = Path(__file__).with_name("scripts")
 _SSH_FAILED = 255
 _AS_ROOT = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n -- "$@"; fi'
-_ON_OWN_NODE = ("env", "PYSWARM_CONTEXT=default")
+_DEFAULT_CONTEXT_ENV = ("env", "PYSWARM_CONTEXT=default")
 """Root on the machine may have a current context, which would send `pyswarm` commands to another cluster."""
 _OPTIONS = ("BatchMode=yes", "ConnectTimeout=15", "ServerAliveInterval=10", "ServerAliveCountMax=6")
 _REMEDIES = (
@@ -75,7 +75,7 @@ class SshShell:
         return self._run_ssh(self._ssh(arguments, has_terminal=False), b"", COMMAND_SECONDS)
 
     def command(self, *arguments: str, has_terminal: bool = False) -> Sequence[str]:
-        return self._ssh(["sh", "-c", _AS_ROOT, "sh", *_ON_OWN_NODE, *arguments], has_terminal=has_terminal)
+        return self._ssh(["sh", "-c", _AS_ROOT, "sh", *_DEFAULT_CONTEXT_ENV, *arguments], has_terminal=has_terminal)
 
     def login(self) -> Sequence[str]:
         return ["ssh", *self.flags, self.destination]
@@ -88,7 +88,7 @@ class SshShell:
         return ["ssh", terminal, *self.flags, *options, "--", self.destination, shlex.join(arguments)]
 
     def _run_ssh(self, command: Sequence[str], input: bytes | Path, timeout_seconds: float) -> CommandResult:
-        result = run_locally(command, on=self.destination, input=input, timeout_seconds=timeout_seconds)
+        result = run_locally(command, host=self.destination, input=input, timeout_seconds=timeout_seconds)
         if result.status == _SSH_FAILED:
             remedy = next(remedy for fragment, remedy in _REMEDIES if fragment in result.errors)
             raise Unreachable(
@@ -113,8 +113,8 @@ def timeout_error(machine: str, timeout_seconds: float) -> Unreachable:
     )
 
 
-def run_locally(command: Sequence[str], *, on: str, input: bytes | Path, timeout_seconds: float) -> CommandResult:
-    """Run a local program, such as ssh, that executes a command remotely. `on` names the machine in errors."""
+def run_locally(command: Sequence[str], *, host: str, input: bytes | Path, timeout_seconds: float) -> CommandResult:
+    """Run a local program, such as ssh, that executes a command remotely. `host` names the machine in errors."""
     with input.open("rb") if isinstance(input, Path) else nullcontext() as file:
         try:
             result = subprocess.run(
@@ -126,7 +126,7 @@ def run_locally(command: Sequence[str], *, on: str, input: bytes | Path, timeout
                 check=False,
             )
         except subprocess.TimeoutExpired as error:
-            raise timeout_error(on, timeout_seconds) from error
+            raise timeout_error(host, timeout_seconds) from error
     return CommandResult(
         result.returncode, result.stdout.decode(errors="replace"), result.stderr.decode(errors="replace")
     )

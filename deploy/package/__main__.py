@@ -66,7 +66,7 @@ def _build_for_windows(out: Path) -> None:
 
 def _build_sdist(sources: Path, out: Path) -> Path:
     """Wheels are built from the sdist, which keeps stray files out of them and shows that the sdist is complete."""
-    return out / run(sys.executable, "-c", _SDIST, out, at=sources).splitlines()[-1]
+    return out / run(sys.executable, "-c", _SDIST, out, cwd=sources).splitlines()[-1]
 
 
 def _build_wheel(sdist: Path, python: Interpreter, out: Path) -> Path:

@@ -2,8 +2,8 @@
 
     VENV/bin/python -m pyswarm.deploy.package.link
 
-It installs what a package would: the commands, the units, and the guard of `python_guard.py`. Run it again after each
-upgrade of pyswarm. That restarts the daemons; containers keep running.
+It installs what a package would: the commands, the units, and the checks from `python_guard.py`. Run it again after
+each upgrade of pyswarm. That restarts the daemons; containers keep running.
 """
 
 import argparse

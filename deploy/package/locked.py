@@ -14,7 +14,7 @@ from pathlib import Path
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]*")
 _ENTRY_START = re.compile(r"^(?=[A-Za-z0-9])", re.MULTILINE)
 _NEEDED_BY = re.compile(r"^    # (?:via|  ) ?(\S+)$", re.MULTILINE)
-"""pip-compile's note below each entry."""
+"""Matches the `# via` comments in which pip-compile lists the packages that need an entry."""
 
 
 def node_requirements(root: Path, extras: Iterable[str] = ()) -> str:

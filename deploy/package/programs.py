@@ -14,12 +14,12 @@ class BuildFailed(Exception):
     """A package build failed. The message states the cause and how to fix it."""
 
 
-def run(*command: str | Path, at: Path | None = None) -> str:
+def run(*command: str | Path, cwd: Path | None = None) -> str:
     """Return a program's standard output. Raises BuildFailed with the end of its output."""
     argv = list(map(str, command))
     try:
         result = subprocess.run(
-            argv, cwd=at, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
+            argv, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
             timeout=_TIMEOUT_SECONDS, umask=0o022,
         )  # fmt: skip
     except FileNotFoundError as error:

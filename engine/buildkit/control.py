@@ -144,8 +144,8 @@ class Control:
         if has_output:
             result = job.result = await self._run_build(job, job.request, frontend_request)
         else:
-            # Bake requests no output for a target that is only a context of other targets. They get it as an image,
-            # which exists for as long as this connection.
+            # Bake requests no output for a target that only serves as the build context of other targets. Pass it to
+            # them as a temporary image, which is removed when this connection closes.
             self._temporary_images.append(f"pyswarm-context:{secrets.token_hex(6)}")
             solve_request = buildkit.SolveRequest(
                 Exporters=[buildkit.Exporter(Type="moby", Attrs={"name": self._temporary_images[-1]})]

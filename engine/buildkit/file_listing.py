@@ -42,19 +42,19 @@ def go_mode(mode: int) -> int:
 class FileFilter(NamedTuple):
     """Selects files from a build context.
 
-    `without` holds the patterns of its ignore file. `only` holds the paths that the build needs; empty means all.
+    `excludes` holds the patterns of its ignore file. `only` holds the paths that the build needs; empty means all.
     """
 
-    without: Sequence[str] = ()
+    excludes: Sequence[str] = ()
     only: Sequence[str] = ()
 
     @property
     def is_applied_by_client(self) -> bool:
-        """Whether `without` fits in ASCII headers. If not, the client lists everything and this server filters."""
-        return _fit_in_headers(self.without)
+        """Whether `excludes` fits in ASCII headers. If not, the client lists everything and this server filters."""
+        return _fit_in_headers(self.excludes)
 
     def headers(self) -> list[tuple[str, str]]:
-        excludes = [_exclude_pattern(pattern) for pattern in self.without] if self.is_applied_by_client else []
+        excludes = [_exclude_pattern(pattern) for pattern in self.excludes] if self.is_applied_by_client else []
         paths = [
             "/".join(takewhile(_is_portable_component, clean_path(pattern).split("/")[1:])) for pattern in self.only
         ]
@@ -73,7 +73,7 @@ class FileFilter(NamedTuple):
             if name and path not in indexes:
                 indexes[f"{directory}/{name}" if directory else name] = index
                 children.setdefault(directory, []).append((name, stat.S_ISDIR(unix_mode(file.mode))))
-        return [indexes[path] for path in walk(lambda directory: children.get(directory, ()), without=self.without)]
+        return [indexes[path] for path in walk(lambda directory: children.get(directory, ()), without=self.excludes)]
 
 
 def _fit_in_headers(patterns: Sequence[str]) -> bool:

@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as buildkit
 
 LIST_BYTES_MAX: Final = 128 << 20
-"""Size limit for a context's listing, as counted below: about a million files with typical names."""
+"""Size limit for a context's listing, including per-file overhead: about a million files with typical names."""
 SMALL_BYTES_MAX: Final = 4 << 20
 
 _FILE_BYTES: Final = 64

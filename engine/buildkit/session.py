@@ -92,7 +92,7 @@ class Session:
     """A client's session. `key` is BuildKit's shared key, which is the same for every build of one directory."""
 
     def __init__(self, channel: grpc.aio.Channel, key: str) -> None:
-        self._channel: Any = channel  # its type stubs insist on serializers
+        self._channel: Any = channel  # gRPC's type stubs wrongly require serializers
         self.key = key
 
     @contextmanager

@@ -46,7 +46,7 @@ class Solver:
         self._publish = publish
         self._archive = archive
         self._steps = Vertexes(solve_request.Ref)
-        self._numbers = count(0, -1)
+        self._step_numbers = count(0, -1)
         self._request = pb.BuildRequest()
         self._exported: IO[bytes] | None = None
 
@@ -138,7 +138,7 @@ class Solver:
 
     @asynccontextmanager
     async def _step(self, name: str) -> AsyncIterator[int]:
-        number = next(self._numbers)
+        number = next(self._step_numbers)
 
         async def publish(kind: "_Update.Kind.ValueType", text: str = "") -> None:
             update = _Update(step=number, kind=kind, at=SYSTEM_CLOCK.now(), name=name, text=text)

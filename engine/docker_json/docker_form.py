@@ -110,15 +110,15 @@ def _with_required_fields(document: Json) -> Json:
 
 def as_sent_of(request: Json, spec: ServiceSpec) -> AsSent:
     """Return how a request differs from the resulting spec. `request` holds the fields that were read from it."""
-    full, defaults = docker_spec(spec), docker_spec(ServiceSpec())
+    spec_document, defaults = docker_spec(spec), docker_spec(ServiceSpec())
     left_out = sum(
         1 << bit
         for bit, path in enumerate(_OPTIONAL)
-        if at(request, path) is None and at(full, path) == at(defaults, path)
+        if at(request, path) is None and at(spec_document, path) == at(defaults, path)
     )
-    extra = without(_extra_fields(request, full), (*_RESOLVED, "Networks"))
+    extra = without(_extra_fields(request, spec_document), (*_RESOLVED, "Networks"))
     encoded = msgspec.json.encode(extra, order="sorted") if extra else b""
-    return AsSent(_hash(full), left_out, encoded if len(encoded) + _HASH_BYTES <= AS_SENT_BYTES_MAX else b"")
+    return AsSent(_hash(spec_document), left_out, encoded if len(encoded) + _HASH_BYTES <= AS_SENT_BYTES_MAX else b"")
 
 
 def spec_for_client(spec: ServiceSpec, as_sent: AsSent | None, *, insert_defaults: bool = False) -> Json:
@@ -134,20 +134,26 @@ def spec_for_client(spec: ServiceSpec, as_sent: AsSent | None, *, insert_default
     return document
 
 
-def _hash(full: Json) -> bytes:
-    text = msgspec.json.encode(without(msgspec.to_builtins(full), _RESOLVED), order="sorted")
+def _hash(spec_document: Json) -> bytes:
+    text = msgspec.json.encode(without(msgspec.to_builtins(spec_document), _RESOLVED), order="sorted")
     return hashlib.sha256(text).digest()[:_HASH_BYTES]
 
 
-def _extra_fields(request: Json, full: Json) -> Json:
-    """Return the fields of `request` that `full` lacks. Mounts are matched by target."""
+def _extra_fields(request: Json, spec_document: Json) -> Json:
+    """Return the fields of `request` that `spec_document` lacks. Mounts are matched by target."""
     extra: Json = {}
     for name, value in request.items():
-        if name not in full:
+        if name not in spec_document:
             extra[name] = value
         elif name == "Mounts":
-            extra |= {name: nested} if (nested := _extra_fields(_by_target(value), _by_target(full[name]))) else {}
-        elif isinstance(value, dict) and isinstance(full[name], dict) and (nested := _extra_fields(value, full[name])):
+            extra |= (
+                {name: nested} if (nested := _extra_fields(_by_target(value), _by_target(spec_document[name]))) else {}
+            )
+        elif (
+            isinstance(value, dict)
+            and isinstance(spec_document[name], dict)
+            and (nested := _extra_fields(value, spec_document[name]))
+        ):
             extra[name] = nested
     return extra
 

@@ -20,15 +20,15 @@ _EMPTY_CONFIG: Final[Json] = {
 }  # fmt: skip
 
 
-def summary_json(image: pb.Image, version: tuple[int, int], *, containers: int = -1, is_shared: bool = False) -> Json:
+def summary_json(image: pb.Image, version: tuple[int, int], *, containers: int = -1, with_shared: bool = False) -> Json:
     """Return an entry of the image list.
 
-    `containers` is the number of containers that use the image. `SharedSize` is only filled in if `is_shared` is set.
+    `containers` is the number of containers that use the image. `SharedSize` is only filled in with `with_shared`.
     For both, -1 means "not counted".
     """
     tags, digests = names_of(image)
-    is_old = version < (1, 43)
-    if is_old and not tags and not digests:
+    is_old_api = version < (1, 43)
+    if is_old_api and not tags and not digests:
         tags, digests = ["<none>:<none>"], ["<none>@<none>"]
     return {
         "Containers": containers,
@@ -36,9 +36,9 @@ def summary_json(image: pb.Image, version: tuple[int, int], *, containers: int =
         "Id": image.id,
         "Labels": dict(image.details.labels) or None,
         "ParentId": "",
-        "RepoDigests": digests or (None if is_old else []),
-        "RepoTags": tags or (None if is_old else []),
-        "SharedSize": image.details.shared_bytes if is_shared else -1,
+        "RepoDigests": digests or (None if is_old_api else []),
+        "RepoTags": tags or (None if is_old_api else []),
+        "SharedSize": image.details.shared_bytes if with_shared else -1,
         **_sizes(image, version),
     }
 

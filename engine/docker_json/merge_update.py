@@ -171,5 +171,5 @@ def _sorted_json(values: tuple[Any, ...]) -> list[bytes]:
 
 
 def _as_values(value: Any) -> Any:
-    """Equal records may be encoded differently: a default that was given explicitly is written out."""
+    """Convert a Struct to nested lists, since equal Structs encode differently if one sets a default explicitly."""
     return [_as_values(field) for field in msgspec.structs.astuple(value)] if isinstance(value, Struct) else value

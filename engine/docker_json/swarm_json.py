@@ -97,7 +97,7 @@ def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> Cl
         raise InvalidArgument(f'swarm spec must be named "{_NAME}"', remedy="Leave the name out.")
     # Keep the counter if a client omits it. Otherwise the next client that sends it would cause a rotation.
     no_effect = {path: text for path, text in old.without_effect.items() if path == FORCE_ROTATE}
-    for path, value in _without_effect(body):
+    for path, value in _ineffective_settings(body):
         if _pruned(value) == _pruned(msgspec.json.decode(old.without_effect.get(path, "null"))):
             no_effect[path] = old.without_effect[path]
         elif path == _LOG_DRIVER and value.get("Name", "") not in _ON_NODE_LOG_DRIVERS:
@@ -183,7 +183,7 @@ def _pruned(value: Any) -> Any:
     return {key: item for key, item in value.items() if item} if isinstance(value, Mapping) else value
 
 
-def _without_effect(body: RecordingObject) -> Iterator[tuple[str, Any]]:
+def _ineffective_settings(body: RecordingObject) -> Iterator[tuple[str, Any]]:
     raft, ca_config, log = body.inner("Raft"), body.inner("CAConfig"), body.inner("TaskDefaults").inner("LogDriver")
     for name, default in _RAFT.items():
         if (number := raft.integer(name)) not in (0, default):

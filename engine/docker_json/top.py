@@ -123,7 +123,7 @@ def _options(word: str) -> Iterator[tuple[str, str]]:
 
 def _column(text: str) -> tuple[str, Callable[[_Row], object]]:
     name, has_title, title = text.partition("=")
-    name = name.partition(":")[0]  # a width follows
+    name = name.partition(":")[0]  # drop the column width, as in `pid:10`
     if (column := _COLUMNS.get(_ALIASES.get(name, name))) is None:
         raise InvalidArgument(f"ps: unknown column {name!r}", remedy=f"Valid columns: {', '.join(_COLUMNS)}.")
     return (title if has_title else column[0]), column[1]

@@ -73,7 +73,7 @@ class _Exchange:
         self._node = node
         self._incoming = RequestReader(wire)
         self._reply = ResponseWriter(wire, self._incoming, node.newest_version)
-        self._precondition = 409
+        self._precondition_status = 409
         self._request_line = ""
 
     async def run(self) -> bool:
@@ -104,7 +104,7 @@ class _Exchange:
         if match is None:
             raise HttpError(404, "page not found")
         route, name = match
-        self._precondition = route.precondition
+        self._precondition_status = route.precondition
         request = Request(
             node=self._node, method=method, path=target.path, name=name, version=target.version, query=target.query,
             headers=headers, incoming=self._incoming, received_at=received_at,
@@ -128,7 +128,7 @@ class _Exchange:
             log.info("response aborted", request=self._request_line, reason=error.message)
             self._reply.keep_alive = False
         else:
-            status = status_of(error, precondition=self._precondition)
+            status = status_of(error, precondition=self._precondition_status)
             await self._reply.send(json_response({"message": message_of(error)}, status))
 
     async def _discard_body(self) -> bool:

@@ -92,7 +92,7 @@ class Request:
         return bytes(body)
 
     async def json(self, *, typed: bool = False) -> JsonObject:
-        """Return the body's JSON object; an empty body is an empty object. `typed`: require a JSON Content-Type."""
+        """Return the body's JSON object, empty if there is no body. With `typed`, the Content-Type must be JSON."""
         body = await self.body()
         content_type = self.headers.get("content-type", "")
         if typed and body and content_type.partition(";")[0].strip().lower() != "application/json":

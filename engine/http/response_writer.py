@@ -77,7 +77,7 @@ class ResponseWriter:
         if not self.has_begun:
             chunked = {} if self._is_http_1_0 else {"Transfer-Encoding": "chunked"}
             await self._write(
-                response, self._head(200, response.content_type, {**response.headers, **chunked}, early=True)
+                response, self._head(200, response.content_type, {**response.headers, **chunked}, is_streaming=True)
             )
         if chunk and not self._head_only:
             await self._write(response, chunk if self._is_http_1_0 else b"%x\r\n%b\r\n" % (len(chunk), chunk))
@@ -96,13 +96,13 @@ class ResponseWriter:
         # A pipelined request. A disconnect of this client is detected by the next write.
         self._wire.unread(data)
 
-    def _head(self, status: int, content_type: str, headers: Mapping[str, str], *, early: bool = False) -> bytes:
-        """Return the status line and headers. `early` means that the route may still read the request body."""
+    def _head(self, status: int, content_type: str, headers: Mapping[str, str], *, is_streaming: bool = False) -> bytes:
+        """Return the status line and headers. With `is_streaming`, the route may still read the request body."""
         self.has_begun = True
         incoming, interim = self._incoming, b""
         if incoming.awaits_continue and not incoming.fully_received.is_set():
             incoming.awaits_continue = False
-            if early:
+            if is_streaming:
                 interim = b"HTTP/1.1 100 Continue\r\n\r\n"
             else:
                 # It is unknown whether the client will still send that body.

@@ -22,7 +22,7 @@ class Route:
 
     @property
     def pattern(self) -> str:
-        """As in "POST /containers/{name}/start"."""
+        """The method and path, such as "POST /containers/{name}/start"."""
         return f"{self.method} {self.before}" + ("" if self.after is None else f"{{name}}{self.after}")
 
     def match_name(self, path: str) -> str | None:
@@ -43,7 +43,10 @@ class Routes:
         self.all: list[Route] = []
 
     def on(self, method: str, path: str, *, precondition: int = 409) -> Callable[[Handler], Handler]:
-        """Register a handler. It keeps running if its client disconnects. For `precondition`, see `status_of`."""
+        """Register a handler, which keeps running if its client disconnects.
+
+        `precondition` is the HTTP status that the route returns for a FailedPrecondition error.
+        """
         before, has_name, after = path.partition("{name}")
 
         def register(handler: Handler) -> Handler:

@@ -98,7 +98,7 @@ async def inspect(request: Request) -> Response:
     node = request.node
     view = await _container_view(node, request.name)
     settings: Mapping[str, Any] = {}
-    with suppress(NotFound):  # a damaged image is dropped, but its containers remain
+    with suppress(NotFound):  # the runtime deletes a damaged image, but keeps its containers
         settings = await _image_settings(node, view.container.image_id)
     result = inspect_json(view, settings, version=request.version, exec_ids=node.execs.ids_of(view.container.id))
     if request.flag("size"):

@@ -34,7 +34,7 @@ async def disk_usage(request: Request) -> Response:
     cache = await _build_cache(node) if "build-cache" in kinds else []
     users = Counter(view.container.image_id for view in containers)
     by_kind = {
-        "image": [summary_json(img, version, containers=users[img.id], is_shared=True) for img in images.values()],
+        "image": [summary_json(img, version, containers=users[img.id], with_shared=True) for img in images.values()],
         "container": list_json(containers, images, now=SYSTEM_CLOCK.now(), version=version, written=usage.written),
         "volume": [volume_json(volume, usage.volumes) for volume in volumes],
         "build-cache": cache,

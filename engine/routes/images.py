@@ -33,8 +33,8 @@ async def list_images(request: Request) -> Response:
     if request.text("filter") and request.version < (1, 41):
         filters = filters.with_value("reference", request.text("filter"))
     matching = image_list.filter_images(await all_images(request.node), filters, SYSTEM_CLOCK.now())
-    is_shared = request.flag("shared-size") and request.version >= (1, 42)
-    return json_response([summary_json(image, request.version, is_shared=is_shared) for image in matching])
+    with_shared = request.flag("shared-size") and request.version >= (1, 42)
+    return json_response([summary_json(image, request.version, with_shared=with_shared) for image in matching])
 
 
 @routes.on("GET", "/images/search")

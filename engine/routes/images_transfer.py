@@ -49,16 +49,18 @@ async def create(request: Request) -> Response:
         raise InvalidArgument("no image specified", remedy="Set fromImage to pull one, or fromSrc to import one.")
     ref, all_tags = reference_from_query(request.text("fromImage"), request.text("tag"))
     rpc_request = pb.PullImageRequest(login=_login(request), platform=platform_from_query(request.text("platform")))
-    return progress(_pull_progress(request.node, ref, rpc_request, is_all=all_tags), on_disconnect=OnDisconnect.FINISH)
+    return progress(
+        _pull_progress(request.node, ref, rpc_request, all_tags=all_tags), on_disconnect=OnDisconnect.FINISH
+    )
 
 
 async def _pull_progress(
-    node: Node, requested: ImageReference, rpc_request: pb.PullImageRequest, *, is_all: bool
+    node: Node, requested: ImageReference, rpc_request: pb.PullImageRequest, *, all_tags: bool
 ) -> _Lines:
     references, is_newer = [requested], False
     try:
         with docker_registry_errors(requested.registry):
-            if is_all:
+            if all_tags:
                 listing = pb.ResolveImageRequest(reference=str(requested), login=rpc_request.login)
                 tags = (await node.runtime.ListRemoteTags(listing, timeout=_REGISTRY_SECONDS)).tags
                 references = [replace(requested, tag=tag) for tag in tags]
@@ -78,7 +80,7 @@ async def _pull_progress(
         raise pull_error(requested, error) from error
     except Unavailable as error:
         raise HttpError(500, error.message, remedy=error.remedy) from error
-    yield pulled_line((replace(requested, tag="") if is_all else requested).familiar, is_newer=is_newer)
+    yield pulled_line((replace(requested, tag="") if all_tags else requested).familiar, is_newer=is_newer)
 
 
 @routes.on("POST", "/images/{name}/push")

@@ -37,7 +37,7 @@ _CLUSTER_VOLUMES_VERSION: Final = (1, 42)
 async def list_volumes(request: Request) -> Response:
     filters = request.filters(*FILTERS)
     matching = filter_volumes(await _volumes(request.node), filters)
-    cluster = await _cluster_volumes_if_served(request)
+    cluster = await _cluster_volumes_or_none(request)
     clustered, warnings = await cluster.matching(filters) if cluster else ([], [])
     return json_response({"Volumes": [*map(volume_json, matching), *clustered], "Warnings": warnings or None})
 
@@ -47,7 +47,7 @@ async def inspect(request: Request) -> Response:
     try:
         return json_response(volume_json(await _find_volume(request.node, request.name)))
     except NotFound:
-        cluster = await _cluster_volumes_if_served(request)
+        cluster = await _cluster_volumes_or_none(request)
         if cluster and (volume := await cluster.inspect(request.name)):
             return json_response(volume)
         raise
@@ -94,7 +94,7 @@ async def remove(request: Request) -> Response:
     try:
         await node.runtime.RemoveVolume(pb.RemoveVolumeRequest(name=name), timeout=FOREVER_SECONDS)
     except (NotFound, InvalidArgument) as error:
-        cluster = await _cluster_volumes_if_served(request)
+        cluster = await _cluster_volumes_or_none(request)
         if not (cluster and await cluster.remove(name)) and not request.flag("force"):
             raise _no_such_volume(name) from error
     except FailedPrecondition as error:
@@ -128,7 +128,7 @@ async def prune(request: Request) -> Response:
     return json_response({"VolumesDeleted": deleted, "SpaceReclaimed": reclaimed})
 
 
-async def _cluster_volumes_if_served(request: Request) -> "ClusterVolumeRequests | None":
+async def _cluster_volumes_or_none(request: Request) -> "ClusterVolumeRequests | None":
     """Return None for an older client, or if no manager is running here. A locked manager counts as not running."""
     node = request.node
     if request.version < _CLUSTER_VOLUMES_VERSION or not node.paths.manager_socket.exists():

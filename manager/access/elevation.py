@@ -120,7 +120,7 @@ def _tmpfs_options(_: object, options: Iterable[str]) -> Iterator[str]:
 
 
 def _labels(_: object, labels: Iterable[str]) -> Iterator[str]:
-    return (f"the label {key} instructs pyswarm itself" for key in labels if key.startswith(_RESERVED_LABEL_PREFIX))
+    return (f"the label {key} is reserved for pyswarm" for key in labels if key.startswith(_RESERVED_LABEL_PREFIX))
 
 
 def _capabilities(_: object, names: Iterable[str]) -> Iterator[str]:
@@ -211,7 +211,7 @@ VALUE_RULES: Final[Mapping[str, Rule]] = {
     "VolumeSpec.labels": _LABELS,
     "VolumeSpec.options": Rule(_volume_options, "Remove the option; an admin can create or update the volume with it."),
 }
-"""The rule of each field that is declared BY_VALUE."""
+"""The rules of the fields whose access is declared as BY_VALUE."""
 
 
 def rules_of(record: type[Struct]) -> Mapping[str, Rule | None]:

@@ -70,7 +70,8 @@ def mask_error(error: SwarmError, scope: Scope) -> None:
     """Mask an error in place. A remedy that names a hidden object is replaced, since only an admin could follow it."""
     if HIDDEN in error.remedy:
         error.remedy = "Something outside your stacks uses it: ask an admin."
-    if isinstance(error, Conflict) and error.kind == "service" and not error.expected:  # that service has the name
+    # the name is taken by that service
+    if isinstance(error, Conflict) and error.kind == "service" and not error.expected:
         error.message = error.message.replace(error.id, HIDDEN)
     error.message = _mask_matches(error.message, scope)
     error.args = (error.message,)
@@ -175,14 +176,14 @@ def _without_other_stacks(subject: Object, scope: Scope) -> Object:
                 subject,
                 status=replace(backup_status, error=backup_status.error and VOLUME_ERROR),
                 verify_error=subject.verify_error and VOLUME_ERROR,
-                copies=tuple(replace(copy, retry=_without_cause(copy.retry)) for copy in subject.copies),
-                unseal_retry=_without_cause(subject.unseal_retry),
-                cluster=subject.cluster and _cluster_without_causes(subject.cluster),
+                copies=tuple(replace(copy, retry=_redact_retry(copy.retry)) for copy in subject.copies),
+                unseal_retry=_redact_retry(subject.unseal_retry),
+                cluster=subject.cluster and _redact_cluster_volume(subject.cluster),
             )
         case VolumeOperation():
             visible = tuple(volume for volume in subject.volumes if scope.has_name(volume.name))
             error = subject.error and VOLUME_ERROR
-            return replace(subject, volumes=visible, error=error, remedy="", retry=_without_cause(subject.retry))
+            return replace(subject, volumes=visible, error=error, remedy="", retry=_redact_retry(subject.retry))
     return subject
 
 
@@ -197,8 +198,8 @@ def _masked_state(reason: StateReason | None, text: str, scope: Scope) -> tuple[
     return replace(reason, args=args), mask(text, scope)
 
 
-def _cluster_without_causes(cluster: ClusterVolume) -> ClusterVolume:
-    jobs = tuple(replace(job, retry=_without_cause(job.retry)) for job in cluster.pending_jobs)
+def _redact_cluster_volume(cluster: ClusterVolume) -> ClusterVolume:
+    jobs = tuple(replace(job, retry=_redact_retry(job.retry)) for job in cluster.pending_jobs)
     return replace(
         cluster,
         pool_error=cluster.pool_error and VOLUME_ERROR,
@@ -207,5 +208,5 @@ def _cluster_without_causes(cluster: ClusterVolume) -> ClusterVolume:
     )
 
 
-def _without_cause(retry: JobRetry) -> JobRetry:
+def _redact_retry(retry: JobRetry) -> JobRetry:
     return replace(retry, error=retry.error and VOLUME_ERROR)

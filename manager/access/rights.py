@@ -30,7 +30,6 @@ class Rights(Struct, frozen=True):
         return self.role is UserRole.ADMIN
 
     def can_see(self, subject: Labelled) -> bool:
-        """Whether the object is visible to this caller."""
         return self.scope is None or self.scope.can_see(subject)
 
     def has_stack(self, stack: str) -> bool:
@@ -71,9 +70,10 @@ def rights_of(user: User | None) -> Rights:
 
 
 def storable_as_sent(rights: Rights, as_sent: AsSent | None) -> AsSent | None:
-    """Return what is stored of a caller's `AsSent`.
+    """Return the part of a caller's `AsSent` that may be stored.
 
-    Docker's API adds `kept` to the spec that it shows, and Docker's clients send that spec back with any update. So a
-    mount that an operator put there would be written on the authority of the next admin who scales the service.
+    Only an admin may store extra request fields (`kept`). The Docker API shows them as part of the spec, and clients
+    send that spec back with any update. A mount that an operator hid there would therefore take effect when an admin
+    next scaled the service.
     """
     return as_sent if as_sent is None or rights.is_admin else replace(as_sent, kept=b"")

@@ -56,7 +56,7 @@ def without_substituted_values(container: ContainerSpec, placeholder: str) -> Co
 
 
 def _redact(word: str, values: Collection[str], placeholder: str) -> str:
-    """Replace the whole word around each value, except a leading `NAME=`: `--(hidden)-port` would be a hint."""
+    """Hide each word that contains a value, except a leading `NAME=`. Hiding only the value would help to guess it."""
     spans = [span for value in values if value in word for span in _occurrences(word, value)]
     if not spans:
         return word

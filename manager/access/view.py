@@ -51,7 +51,7 @@ def view_of(snapshot: Snapshot, rights: Rights) -> Snapshot:
 
 def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     services = [service for service in snapshot.services() if scope.owns(service)]
-    revisions = [revision for revision in snapshot.revisions() if _shows_revision(snapshot, scope, revision)]
+    revisions = [revision for revision in snapshot.revisions() if _is_revision_visible(snapshot, scope, revision)]
     service_ids = {service.id for service in services} | {revision.service_id for revision in revisions}
     tasks = {task.id: task for id in service_ids for task in snapshot.tasks_of_service(id)}
     images = {image for service in services for image in images_of(service.spec.task_template)}
@@ -69,7 +69,7 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from (image for image in snapshot.all(ClusterImage) if image.id in images or image.name in images)
 
 
-def _shows_revision(snapshot: Snapshot, scope: Scope, revision: Revision) -> bool:
+def _is_revision_visible(snapshot: Snapshot, scope: Scope, revision: Revision) -> bool:
     """Whether a revision is visible. If its service was removed, both its name and its stack label must match."""
     if (service := snapshot.service(revision.service_id)) is not None:
         return scope.owns(service)
@@ -89,21 +89,21 @@ class EventFilter:
         self._service_ids: set[str] = set()
 
     def visible(self, events: Sequence[Event], snapshot: Snapshot) -> tuple[Event, ...]:
-        """Return the events of one commit that the scope shows; `snapshot` is the state after it."""
+        """Return the events of one commit that are visible in the scope; `snapshot` is the state after it."""
         for event in events:
-            if isinstance(event.object, Revision) and _shows_revision(snapshot, self._scope, event.object):
+            if isinstance(event.object, Revision) and _is_revision_visible(snapshot, self._scope, event.object):
                 self._service_ids.add(event.object.service_id)
             elif isinstance(event.object, Service) and event.action == "delete":
                 remember = self._service_ids.add if self._scope.owns(event.object) else self._service_ids.discard
                 remember(event.object.id)
-        return tuple(self._without_history(event) for event in events if self._shows(event.object, snapshot))
+        return tuple(self._without_history(event) for event in events if self._is_visible(event.object, snapshot))
 
     def _without_history(self, event: Event) -> Event:
         """Drop the old state of an object that was just moved into the scope, since that belonged to another stack."""
         is_moved = isinstance(event.old, Service | Secret | Config) and not self._scope.can_see(event.old)
         return replace(event, old=None) if is_moved else event
 
-    def _shows(self, subject: Object | None, snapshot: Snapshot) -> bool:
+    def _is_visible(self, subject: Object | None, snapshot: Snapshot) -> bool:
         match subject:
             case Node():
                 return True
@@ -114,20 +114,20 @@ class EventFilter:
             case ManagedVolume():
                 return self._scope.has_volume(snapshot, subject.name)
             case Revision():
-                return _shows_revision(snapshot, self._scope, subject)
+                return _is_revision_visible(snapshot, self._scope, subject)
             case Scale():
-                return self._shows(snapshot.service(subject.id), snapshot)
+                return self._is_visible(snapshot.service(subject.id), snapshot)
             case Task():
-                return self._shows_task(subject, snapshot)
+                return self._is_task_visible(subject, snapshot)
             case Attachment():
                 network, task = snapshot.find(Network, subject.network_id), snapshot.task(subject.container_id)
-                return self._shows(network, snapshot) and self._shows(task, snapshot)
+                return self._is_visible(network, snapshot) and self._is_visible(task, snapshot)
         return False
 
-    def _shows_task(self, task: Task, snapshot: Snapshot) -> bool:
+    def _is_task_visible(self, task: Task, snapshot: Snapshot) -> bool:
         service = snapshot.service(task.service_id)
         owner = service or snapshot.revision_of(task)
-        if owner is not None and self._shows(owner, snapshot):
+        if owner is not None and self._is_visible(owner, snapshot):
             self._service_ids.add(task.service_id)
         elif service is not None:
             self._service_ids.discard(task.service_id)

@@ -32,7 +32,7 @@ class _MountingService(NamedTuple):
 
 
 class VolumeRules:
-    """The rules for one operator and one snapshot. `is_restricted` says if the operator may not change a dependent."""
+    """The rules for one operator and one snapshot. `is_restricted` is true for dependents that only admins may edit."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class VolumeRules:
         if scope.has_dependent(self._snapshot, user.dependent):
             return f"the restricted service {user.spec.name}"
         if not scope.has_name(user.use.prefix):
-            return ""  # such as {{.Node.Hostname}}, which would block every volume
+            return ""  # its name is a template such as {{.Node.Hostname}}, which would match every volume
         # A backup service must not keep a stack from being removed and deployed again.
         owners = recorded_owners(self._snapshot, volume.name)
         is_guest = bool(owners) and all(

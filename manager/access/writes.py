@@ -75,9 +75,9 @@ class PlanCheck:
         elif isinstance(old, Labelled) and self._rights.scope is not None and not self._rights.scope.owns(old):
             yield Refusal("", "", "", f"this would change a {kind} outside your stacks", _ASK_ADMIN)
         else:
-            yield from self._by_kind(kind, old, new)
+            yield from self._refusals_by_kind(kind, old, new)
 
-    def _by_kind(self, kind: str, old: Object | None, new: Object | None) -> Iterator[Refusal]:
+    def _refusals_by_kind(self, kind: str, old: Object | None, new: Object | None) -> Iterator[Refusal]:
         match old, new:
             case (Service() | None) as before, Service() as after:
                 yield from self.membership_refusals(before, after)
@@ -91,12 +91,12 @@ class PlanCheck:
             case Scale() as before, None if self._is_scale_of_written_service(before):
                 pass
             case Task() as before, Task() as after if replace(after, move=before.move) == before:
-                yield from self._of_moved_task(after)
+                yield from self._move_refusals(after)
             case (Secret() | Config() | None) as before, (Secret() | Config()) as after:
                 yield from self.membership_refusals(before, after)
-                yield from self._of_payloads(before, after)
+                yield from self._payload_refusals(before, after)
             case (Secret() | Config()) as before, None:
-                yield from self._of_payloads(before)
+                yield from self._payload_refusals(before)
             case None, Network() as after:
                 yield from self.membership_refusals(None, after)
                 yield from network_refusals(self._rights, self._snapshot, after.spec)
@@ -107,17 +107,17 @@ class PlanCheck:
             case Attachment() as before, None if ("network", before.network_id) in self._deleted:
                 pass
             case (Stack() | None) as before, Stack() as after if self._rights.has_stack(after.id):
-                yield from self._of_recorded_networks(before, after)
+                yield from self._stack_network_refusals(before, after)
             case Stack() as before, None if self._rights.has_stack(before.id):
                 pass
             case VolumeHome() as before, None if self._is_orphaned(before):
                 pass
-            case (_, ManagedVolume() as volume) | (ManagedVolume() as volume, None) if self._is_deployed(
+            case (_, ManagedVolume() as volume) | (ManagedVolume() as volume, None) if self._is_from_mounts(
                 volume.id, new
             ):
                 pass
             case Node() as before, Node() as after:
-                yield from self._of_node(before, after)
+                yield from self._node_refusals(before, after)
             case _:
                 yield Refusal("", "", "", f"this change to a {kind} needs an admin", _ASK_ADMIN)
 
@@ -146,12 +146,12 @@ class PlanCheck:
         versions = self._snapshot.secrets_named(base) if kind == "secret" else self._snapshot.configs_named(base)
         return all(map(self._rights.scope.owns, versions)) if versions else self._rights.scope.has_name(base)
 
-    def _of_payloads(self, *payloads: Payload | None) -> Iterator[Refusal]:
+    def _payload_refusals(self, *payloads: Payload | None) -> Iterator[Refusal]:
         for payload in payloads:
             if payload is not None:
                 yield from self._services.payload_refusals(payload)
 
-    def _of_recorded_networks(self, old: Stack | None, new: Stack) -> Iterator[Refusal]:
+    def _stack_network_refusals(self, old: Stack | None, new: Stack) -> Iterator[Refusal]:
         """Check a stack's recorded specs for existing networks, which a deploy does not apply.
 
         Such a spec would still take effect if the network were removed and an admin rolled the stack back.
@@ -163,14 +163,14 @@ class PlanCheck:
                 granted = set(network_refusals(self._rights, self._snapshot, existing.spec))
                 yield from (r for r in network_refusals(self._rights, self._snapshot, spec) if r not in granted)
 
-    def _of_moved_task(self, task: Task) -> Iterator[Refusal]:
+    def _move_refusals(self, task: Task) -> Iterator[Refusal]:
         service = self._snapshot.service(task.service_id)
         if service is None or not self._rights.can_see(service):
             yield Refusal("", "", "", "this would move a task outside your stacks", _ASK_ADMIN)
         else:
             yield from self._services.change_refusals(service)
 
-    def _of_node(self, old: Node, new: Node) -> Iterator[Refusal]:
+    def _node_refusals(self, old: Node, new: Node) -> Iterator[Refusal]:
         name = old.description.hostname or old.id
         spec = replace(
             new.spec, availability=old.spec.availability, drain_timeout_seconds=old.spec.drain_timeout_seconds
@@ -189,7 +189,7 @@ class PlanCheck:
         """Whoever may write a service may scale it, and that write is checked by its own rule."""
         return scale.id in self._written_services or ("service", scale.id) in self._deleted
 
-    def _is_deployed(self, volume_id: str, new: Object | None) -> bool:
+    def _is_from_mounts(self, volume_id: str, new: Object | None) -> bool:
         """Whether a volume's change follows from the mounts of a service in this plan, which is checked separately."""
         if not isinstance(new, ManagedVolume):
             old = self._snapshot.find(ManagedVolume, volume_id)

@@ -44,7 +44,8 @@ class _AddressPool:
         self.ready: OrderedDict[str, None] = OrderedDict()
         """Free and not yet allocated."""
         self.unwritten: dict[str, str] = {}
-        """Task id by address, until the write comes back from the store as an event."""
+        """The task id of each address that is allocated, but whose write has not yet been confirmed by a store event.
+        """
         self.quarantined: OrderedDict[str, None] = OrderedDict()
         self.waiting: OrderedDict[str, None] = OrderedDict()
         """Ids of the tasks that wait for an address."""

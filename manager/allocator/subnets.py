@@ -130,7 +130,7 @@ class SubnetAllocator:
         return SubnetAllocation(tuple(subnets), next(self._vnis), self._warnings(spec, subnet))
 
     def _warnings(self, spec: NetworkSpec, subnet: AnySubnet) -> tuple[str, ...]:
-        other = self._routes.widest.overlapping(_span(subnet))
+        other = self._routes.merged.overlapping(_span(subnet))
         if other is None:
             return ()
         return (
@@ -159,7 +159,7 @@ class SubnetAllocator:
             if length == self._size or length >= pool.prefixlen + 2
         ]
         for pool, length in candidates:
-            yield self._free_in(pool, length, self._routes.widest)
+            yield self._free_in(pool, length, self._routes.merged)
         for pool, length in candidates:
             narrow = _Spans(span for span in self._routes.spans if span.last - span.first + 1 < pool.num_addresses)
             yield self._free_in(pool, length, narrow)
@@ -183,14 +183,14 @@ class SubnetAllocator:
 
 def overlaps_nodes(snapshot: Snapshot, subnet: AnySubnet) -> bool:
     """Whether a subnet contains a node's address, or overlaps a network that a node has a route to."""
-    return _ROUTES_CACHE.of(snapshot).widest.overlapping(_span(subnet)) is not None
+    return _ROUTES_CACHE.of(snapshot).merged.overlapping(_span(subnet)) is not None
 
 
 class _Routes(NamedTuple):
     """The networks that nodes have routes to, and the nodes' own addresses."""
 
     spans: list[_Span]
-    widest: _Spans
+    merged: _Spans
 
 
 class _RoutesCache:
@@ -235,7 +235,7 @@ def ula_prefix(cluster_id: str) -> IPv6Network:
 def _span_of_network(text: str, name: str, *, is_being_removed: bool) -> _Span:
     removal = ", which was removed and releases it when its last tasks have ended" if is_being_removed else ""
     subnet = _parse_or_none(text)
-    assert subnet is not None, "stored subnets were written here"
+    assert subnet is not None, "the allocator only stores valid subnets"
     return _span(subnet, f"{text} of network {{network}}{removal}", name)
 
 

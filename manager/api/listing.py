@@ -22,8 +22,6 @@ Redactor = Callable[[Any], Any]
 
 
 class ServiceListEncoder:
-    """Lists services with their counts and networks."""
-
     def __init__(self) -> None:
         self._services = EncodingCache(pb.ListServicesResponse, "services", types_pb2.Service)
         self._networks = EncodingCache(pb.ListServicesResponse, "networks", types_pb2.Network)

@@ -176,8 +176,8 @@ class LogBroker:
         """
         by_node: dict[str, list[str]] = {}
         for task in tasks:
-            is_early = task.state < TaskState.READY and not subscription.options.follow
-            has_run = task.node_id and task.state is not TaskState.REJECTED and not is_early
+            is_too_early = task.state < TaskState.READY and not subscription.options.follow
+            has_run = task.node_id and task.state is not TaskState.REJECTED and not is_too_early
             if (container := subscription.options.container) and not _has_container(snapshot, task, container):
                 continue  # an older agent would ignore the option
             if has_run and task.id not in subscription.task_ids:
@@ -207,13 +207,13 @@ class LogBroker:
         snapshot, commits = self._store.view_and_watch((), selectors=selectors)
         try:
             with commits:
-                tasks = _assigned(t for id in service_ids for t in snapshot.tasks_of_service(id))
+                tasks = _assigned_tasks(t for id in service_ids for t in snapshot.tasks_of_service(id))
                 self._request_logs(snapshot, subscription, tasks)
                 async for commit in commits:
                     snapshot = commit.snapshot
                     if any(s is None or not rights.can_see(s) for s in map(snapshot.service, service_ids)):
                         return
-                    tasks = _assigned(e.object for e in commit.events if e.action != "delete")
+                    tasks = _assigned_tasks(e.object for e in commit.events if e.action != "delete")
                     self._request_logs(snapshot, subscription, tasks)
         except Overrun as error:
             failure = error
@@ -341,7 +341,7 @@ def _note(snapshot: Snapshot, node_id: str, text: str) -> pb.LogMessage:
     return pb.LogMessage(node_id=node_id, note=f"node {name} {text}")
 
 
-def _assigned(subjects: Iterable[Object]) -> list[Task]:
+def _assigned_tasks(subjects: Iterable[Object]) -> list[Task]:
     return [subject for subject in subjects if isinstance(subject, Task) and subject.state >= TaskState.ASSIGNED]
 
 
@@ -377,8 +377,6 @@ def _has_container(snapshot: Snapshot, task: Task, name: str) -> bool:
 
 
 class LogsServicer(logs_pb2_grpc.LogsServicer):
-    """The client-facing logs API."""
-
     def __init__(self, broker: LogBroker, consensus: Consensus) -> None:
         self._broker = broker
         self._consensus = consensus

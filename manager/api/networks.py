@@ -64,12 +64,12 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
 
     async def ListNetworks(self, request: pb.ListNetworksRequest, context: Any) -> Any:
         await self._consensus.read_barrier()
-        snapshot, worker, rights = self._store.view, _calling_worker(), caller_rights()
+        snapshot, worker_id, rights = self._store.view, _calling_worker(), caller_rights()
         visible = await visible_part(snapshot, rights)
 
         def scan_networks() -> tuple[list[Network], list[str], list[NetworkViewUpdate]]:
-            with _mask_hidden_networks(worker):
-                matching = find_networks(visible, request.ids, _visible_to(snapshot, worker))
+            with _mask_hidden_networks(worker_id):
+                matching = find_networks(visible, request.ids, _visible_to(snapshot, worker_id))
             used = [network.id for network in matching if is_used(snapshot, network)]
             return matching, used, [_view(visible, network) for network in matching] if request.with_views else []
 
@@ -102,15 +102,15 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         return pb.PruneNetworksResponse(names=names)
 
     async def ConnectContainer(self, request: pb.ConnectContainerRequest, context: Any) -> types_pb2.Attachment:
-        _refuse_built_in(request.network, "connected to by hand")
+        _refuse_built_in(request.network, "connected to manually")
         raise_if_any("container", alias_problems(request.aliases))
-        worker, node_id = _calling_worker(), current_caller().node_id
+        worker_id, node_id = _calling_worker(), current_caller().node_id
 
         def decide(snapshot: Snapshot) -> tuple[Plan, None]:
             check_networks_supported(snapshot)
             if request.name:
-                return _connect_standalone(snapshot, request, node_id, worker), None
-            network, task = _network_and_task(snapshot, request.network, request.container_id, worker)
+                return _connect_standalone(snapshot, request, node_id, worker_id), None
+            network, task = _network_and_task(snapshot, request.network, request.container_id, worker_id)
             return connect(snapshot, network, task, aliases=request.aliases, address=request.address), None
 
         version, plan, _ = await self._write(decide)
@@ -121,14 +121,14 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
     async def DisconnectContainer(
         self, request: pb.DisconnectContainerRequest, context: Any
     ) -> pb.DisconnectContainerResponse:
-        _refuse_built_in(request.network, "left by hand")
-        worker = _calling_worker()
+        _refuse_built_in(request.network, "disconnected from manually")
+        worker_id = _calling_worker()
 
         def decide(snapshot: Snapshot) -> tuple[Plan, None]:
             if is_standalone_id(request.container_id):
-                network = _visible_network(snapshot, request.network, worker)
-                return disconnect_standalone(snapshot, network, request.container_id, node_id=worker), None
-            network, task = _network_and_task(snapshot, request.network, request.container_id, worker)
+                network = _visible_network(snapshot, request.network, worker_id)
+                return disconnect_standalone(snapshot, network, request.container_id, node_id=worker_id), None
+            network, task = _network_and_task(snapshot, request.network, request.container_id, worker_id)
             return disconnect(snapshot, network, task), None
 
         await self._write(decide)
@@ -155,21 +155,21 @@ def _calling_worker() -> str | None:
     return None if caller.is_local or caller.user_id or caller.role is Role.MANAGER else caller.node_id
 
 
-def _visible_to(snapshot: Snapshot, worker: str | None) -> Callable[[Network], bool]:
-    if worker is None:
+def _visible_to(snapshot: Snapshot, worker_id: str | None) -> Callable[[Network], bool]:
+    if worker_id is None:
         return lambda _: True
-    revisions = (snapshot.revision_of(task) for task in snapshot.tasks_of_node(worker) if not task.state.is_terminal)
+    revisions = (snapshot.revision_of(task) for task in snapshot.tasks_of_node(worker_id) if not task.state.is_terminal)
     used_ids = {ref.network_id for revision in revisions if revision for ref in revision.task_template.networks}
     return lambda network: network.spec.attachable or network.id in used_ids
 
 
 @contextmanager
-def _mask_hidden_networks(worker: str | None) -> Iterator[None]:
+def _mask_hidden_networks(worker_id: str | None) -> Iterator[None]:
     """Give a worker the same error for a hidden network as for a nonexistent one."""
     try:
         yield
     except NotFound as error:
-        if worker is None:
+        if worker_id is None:
             raise
         raise NotFound(
             f"{error.message}, or it is not manually attachable",
@@ -182,24 +182,26 @@ def _view(snapshot: Snapshot, network: Network) -> NetworkViewUpdate:
     return NetworkViewUpdate(id=network.id) if network.spec.config_only else full_network_update(snapshot, network)
 
 
-def _network_and_task(snapshot: Snapshot, network: str, container_id: str, worker: str | None) -> tuple[Network, Task]:
+def _network_and_task(
+    snapshot: Snapshot, network: str, container_id: str, worker_id: str | None
+) -> tuple[Network, Task]:
     task = snapshot.task(container_id)
     # Do not reveal to a worker whether another node has such a container.
-    if task is None or worker not in (None, task.node_id):
+    if task is None or worker_id not in (None, task.node_id):
         raise NotFound(
-            f"no such container{'' if worker is None else ' on this node'}: {container_id}",
+            f"no such container{'' if worker_id is None else ' on this node'}: {container_id}",
             remedy="Name the container of a task: `pyswarm container ls` lists those of a node.",
         )
-    return _visible_network(snapshot, network, worker), task
+    return _visible_network(snapshot, network, worker_id), task
 
 
-def _visible_network(snapshot: Snapshot, network: str, worker: str | None) -> Network:
-    with _mask_hidden_networks(worker):
-        return one_network(snapshot, network, _visible_to(snapshot, worker))
+def _visible_network(snapshot: Snapshot, network: str, worker_id: str | None) -> Network:
+    with _mask_hidden_networks(worker_id):
+        return one_network(snapshot, network, _visible_to(snapshot, worker_id))
 
 
 def _connect_standalone(
-    snapshot: Snapshot, request: pb.ConnectContainerRequest, node_id: str, worker: str | None
+    snapshot: Snapshot, request: pb.ConnectContainerRequest, node_id: str, worker_id: str | None
 ) -> Plan:
     id, node = request.container_id, snapshot.node(node_id)
     if node is None or not (is_standalone_id(id) and id.isascii() and id.isalnum()):
@@ -211,7 +213,7 @@ def _connect_standalone(
     requested = Attachment(
         "", container_id=id, name=request.name, address=request.address, aliases=tuple(request.aliases)
     )
-    return connect_standalone(snapshot, _visible_network(snapshot, request.network, worker), node, requested)
+    return connect_standalone(snapshot, _visible_network(snapshot, request.network, worker_id), node, requested)
 
 
 def _refuse_built_in(name: str, action: str) -> None:

@@ -158,7 +158,9 @@ def _request_demotion(snapshot: Snapshot, node_id: str) -> Plan:
     node = snapshot.node(node_id)
     if node is None or node.spec.role is Role.WORKER:
         return Plan()
-    return Plan((Update(replace(node, spec=replace(node.spec, role=Role.WORKER))),), why="it leaves the managers")
+    return Plan(
+        (Update(replace(node, spec=replace(node.spec, role=Role.WORKER))),), why="it asked to stop being a manager"
+    )
 
 
 def _as_worker(snapshot: Snapshot, node_id: str) -> Plan:

@@ -107,7 +107,7 @@ class Auditor:
         return self._payload(self._actor(current_caller(), call.method if call else ""), operations, OK)
 
     def on_write_refused(self, snapshot: Snapshot, changes: Sequence[Change], error: SwarmError) -> None:
-        """Record a refused write. Without changes, the auth interceptor records it instead, except in a stream."""
+        """Record a refused write. If it has no plan and was not streamed, the auth interceptor records it instead."""
         call = current_call.get()
         if call is not None and changes:
             self.on_operation_refused(describe_write(snapshot, changes, _write_action(call.method)), error)

@@ -19,7 +19,7 @@ READ_BYTES: Final = 64 * 1024
 """How many bytes of lines are decoded at once. This holds the GIL for about a millisecond."""
 
 LINE_BYTES_MAX: Final = 2 * 1024 * 1024
-"""No record is longer, because it fits a Raft entry."""
+"""No record can exceed this size, because each must fit in a Raft entry."""
 
 Line = tuple[Record, bytes]
 
@@ -54,7 +54,7 @@ class LogFiles:
             size = 0
         if size and size + len(data) > self._file_bytes_max:
             self._rotate()
-        # `open` makes twice as many system calls, and after each one this thread takes the GIL from the event loop.
+        # The built-in `open` makes twice as many system calls, and each makes this thread contend for the GIL.
         descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             while data:

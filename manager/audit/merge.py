@@ -29,7 +29,7 @@ class Gap(NamedTuple):
 
 
 def select_spans(lines: Iterable[Line], audit_filter: AuditFilter) -> list[AuditSpan]:
-    """Return a span for each record that matches, and one without a record for each run of the others."""
+    """Return one span for each matching record, and a placeholder span for each run of records that do not match."""
     since, until, user = audit_filter.since, audit_filter.until or float("inf"), audit_filter.user
     spans: list[AuditSpan] = []
     skipped: AuditSpan | None = None
@@ -65,7 +65,7 @@ async def merge_sorted(
     streams: Sequence[AsyncIterator[T]], *, key: Callable[[T], float]
 ) -> AsyncIterator[tuple[int, T]]:
     """Yield the items of all streams, each with its stream's position, always taking the lowest next one."""
-    # Concurrently, so that unreachable managers time out together.
+    # Read the first items concurrently, so that unreachable managers time out together.
     async with asyncio.TaskGroup() as group:
         firsts = [group.create_task(_next(stream)) for stream in streams]
     heap = [(key(item), index, item) for index, task in enumerate(firsts) if (item := task.result()) is not None]

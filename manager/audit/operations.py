@@ -51,10 +51,10 @@ _ACTIONS: Final[Mapping[str, str]] = {
 _WORD: Final = re.compile(r"[A-Z][a-z]+|[A-Z]+(?![a-z])")
 
 _GENERIC_NOUNS: Final = frozenset({"", "payload"})
-"""Nouns that the written object's kind replaces."""
+"""In an action, these nouns are replaced by the kind of the written object."""
 
 _DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "scale", "owner", "removed_user"})
-"""Objects that follow from the others in the same write."""
+"""Kinds that are only written as a side effect of other changes, and are left out of records."""
 
 _UNLISTED_FIELDS: Final = frozenset(
     {"version", "updated_at", "previous_spec", "spec_version", "as_sent", "availability_since", "update_status"}

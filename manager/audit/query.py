@@ -54,20 +54,20 @@ class AuditQuery:
 
     async def read_new(self, sources: Sequence[LogSource]) -> AsyncGenerator[pb.ListAuditRecordsResponse, None]:
         """Make one pass over what the logs hold after the cursor. Yields at least one response."""
-        sequences = [_NumberedLog(_REPLICATED, _REPLICATED, sources)]
-        sequences += [
+        numbered_logs = [_NumberedLog(_REPLICATED, _REPLICATED, sources)]
+        numbered_logs += [
             _NumberedLog(f"{source.raft_id}/{log}", log, [source]) for source in sources for log in _LOCAL_LOGS
         ]
         size = 0
         async with AsyncExitStack() as stack:
-            streams = [self._open(sequence, stack) for sequence in sequences]
+            streams = [self._open(numbered_log, stack) for numbered_log in numbered_logs]
             async for index, item in merge_sorted(streams, key=lambda item: item.first_at):
-                sequence = sequences[index]
+                numbered_log = numbered_logs[index]
                 if isinstance(item, Gap):
                     if item.concerns(self._filter):
-                        self.warn(_gap_warning(item, sequence), subject=f"{sequence.cursor_key} {item.first}")
+                        self.warn(_gap_warning(item, numbered_log), subject=f"{numbered_log.cursor_key} {item.first}")
                     continue
-                self._cursor[sequence.cursor_key] = item.last
+                self._cursor[numbered_log.cursor_key] = item.last
                 if record := item.record:
                     self._response.records.append(record)
                     size += len(record)
@@ -82,10 +82,10 @@ class AuditQuery:
         response.cursor.update(self._cursor)
         return response
 
-    def _open(self, sequence: _NumberedLog, stack: AsyncExitStack) -> AsyncIterator[pb.AuditSpan | Gap]:
-        after = self._cursor.get(sequence.cursor_key, 0)
-        request = pb.ReadAuditLogRequest(log=sequence.log, after=after, filter=self._filter)
-        copies = [self._spans(source, request) for source in sequence.sources]
+    def _open(self, numbered_log: _NumberedLog, stack: AsyncExitStack) -> AsyncIterator[pb.AuditSpan | Gap]:
+        after = self._cursor.get(numbered_log.cursor_key, 0)
+        request = pb.ReadAuditLogRequest(log=numbered_log.log, after=after, filter=self._filter)
+        copies = [self._spans(source, request) for source in numbered_log.sources]
         for copy in copies:
             stack.push_async_callback(copy.aclose)
         return merge_copies(copies, after=after)
@@ -113,12 +113,12 @@ class AuditQuery:
         )
 
 
-def _gap_warning(gap: Gap, sequence: _NumberedLog) -> str:
+def _gap_warning(gap: Gap, numbered: _NumberedLog) -> str:
     numbers = f"record {gap.first}" if gap.first == gap.last else f"records {gap.first} to {gap.last}"
     when = f"between {_time(gap.first_at)} and" if gap.first_at else "before"
-    if sequence.log == _REPLICATED:
+    if numbered.log == _REPLICATED:
         return f"no reachable manager has {numbers}, made {when} {_time(gap.last_at)}"
-    return f"{sequence.log}.log of manager {sequence.sources[0].name} lacks {numbers}, made {when} {_time(gap.last_at)}"
+    return f"{numbered.log}.log of manager {numbered.sources[0].name} lacks {numbers}, made {when} {_time(gap.last_at)}"
 
 
 def _time(timestamp: float) -> str:

@@ -16,7 +16,7 @@ class Profile(Struct, frozen=True, kw_only=True):
     """A leaf's subject (O, OU, CN), subject alternative names (`hosts`), extended key usages and lifetime.
 
     An external CA takes usages and lifetime from its own configuration. It may add usages, and change the lifetime.
-    With `has_strict_expiry`, a longer lifetime is refused, since its holder is never checked against the store.
+    With `has_strict_expiry`, a longer lifetime is refused, because the store cannot revoke such a certificate.
     """
 
     cluster_id: str
@@ -45,15 +45,15 @@ class Profile(Struct, frozen=True, kw_only=True):
         return [usage for usage, is_enabled in enabled.items() if is_enabled]
 
 
-def node_profile(identity: NodeIdentity, *, expiry_seconds: float, serves: bool = True) -> Profile:
-    """Return the profile of a node certificate. With `serves=False`, it is a client-only administrator certificate."""
+def node_profile(identity: NodeIdentity, *, expiry_seconds: float, is_server: bool = True) -> Profile:
+    """Return the profile of a node certificate. With `is_server=False`, it is an administrator certificate."""
     unit = OU_OF_ROLE[identity.role]
     return Profile(
         cluster_id=identity.cluster_id,
         unit=unit,
         common_name=identity.node_id,
         hosts=(identity.node_id, unit, ROOT_NAME) if identity.role is Role.MANAGER else (identity.node_id, unit),
-        is_server=serves,
+        is_server=is_server,
         expiry_seconds=expiry_seconds,
     )
 

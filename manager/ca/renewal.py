@@ -94,7 +94,7 @@ def verify_key_possession(root: RootCA, certificate_pem: str, csr_pem: str, sign
 
     Raises PermissionDenied if this cluster did not issue it, or the request was signed with another key.
     """
-    # Uncached, because the caller is anonymous and its text may be large.
+    # Bypass the cache, because the caller is anonymous and may send a large certificate.
     if not is_trusted.__wrapped__(certificate_pem.encode(), root.bundle_pem.encode()):
         raise PermissionDenied(
             "the certificate was not issued by this cluster, or by a root CA that it has retired", remedy=REJOIN_REMEDY

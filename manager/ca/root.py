@@ -26,7 +26,7 @@ def new_key() -> ec.EllipticCurvePrivateKey:
 def key_from_pem(pem: str) -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
     """Load a key from the store. An RSA key was validated when it was imported, which takes up to a second."""
     key = serialization.load_pem_private_key(pem.encode(), password=None, unsafe_skip_rsa_key_validation=True)
-    assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey), "no other CA is imported"
+    assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey), "only ECDSA and RSA keys can be imported"
     return key
 
 

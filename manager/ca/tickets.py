@@ -16,7 +16,7 @@ def sign_ticket(root: RootCA, digest: str, node_id: str, *, now: float) -> pb.Ti
 
 
 def older_agents_verify_tickets(root: RootCA) -> bool:
-    """Whether tickets carry the root key's signature, which is the only one that release 7e450e6c checks."""
+    """Whether tickets carry the root key's signature, which is the only one that older agents check."""
     return _ecdsa_key(root.key_pem) is not None
 
 

@@ -5,9 +5,9 @@ from pyswarm.manager.clock.agreement import TOLERANCE_SECONDS
 
 
 class ClusterClock:
-    """Implements `Clock`. Follows the system clock, and continues on the monotonic clock if that jumps.
+    """Implements `Clock`. Follows the system clock, but switches to the monotonic clock if the system clock jumps.
 
-    The jump is noticed in the very call that would have returned the wrong time, so no decision ever sees it.
+    Each call checks for a jump before it returns, so no decision is ever based on the wrong time.
     """
 
     def __init__(self, system: Clock) -> None:

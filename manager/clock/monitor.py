@@ -65,7 +65,6 @@ class ClockMonitor:
         """Set while this manager's system clock is wrong."""
 
     async def run(self, group: RaftGroup) -> None:
-        """Run until cancelled."""
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             readings = self._decide(has_quorum=len(group.reachable()) >= majority(len(group.members())))
@@ -105,7 +104,7 @@ class ClockMonitor:
         }
         managers = {self._node_id, *(member.node_id for member in self._peers)}
         offsets = agents.offsets if (agents := self._agents()) is not None else {}
-        self._clock.now()  # follows a small step
+        self._clock.now()  # updates `offset` if the system clock was adjusted slightly
         readings = Readings(
             cluster=self._clock.offset,
             system=wall_offset(self._clock.system),

@@ -46,7 +46,7 @@ class AssignedTask(Struct, frozen=True):
 class Dependency(Struct, frozen=True):
     """Something that tasks need on their node besides their assignment. It is sent once for all of them.
 
-    `held` is the content: a secret or config; for a volume, the name of the service whose data it holds (if any) or a
+    `content` is a secret or config; for a volume, the name of the service whose data it holds (if any) or a
     `RequiredVolume`; for an image or a volume job, its serialized message. The id of registry logins is the image
     reference.
 
@@ -57,7 +57,7 @@ class Dependency(Struct, frozen=True):
     kind: str
     """The field of `Assignment` in dispatcher.proto that carries it."""
     id: str
-    held: Secret | Config | str | RequiredVolume | bytes | tuple[Login, ...]
+    content: Secret | Config | str | RequiredVolume | bytes | tuple[Login, ...]
     version: int = 0
 
 
@@ -269,7 +269,7 @@ def _dependency_changed(sent: Dependency | None, current: Dependency) -> bool:
     return (
         sent is None
         or sent.version != current.version
-        or (current.kind in ("logins", "volume", "volume_job") and sent.held != current.held)
+        or (current.kind in ("logins", "volume", "volume_job") and sent.content != current.content)
     )
 
 

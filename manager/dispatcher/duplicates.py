@@ -80,7 +80,7 @@ def decide_claim(
     if holder.is_gone or _continues_session(claim, holder):
         return Verdict.ADMIT
     if holder.is_connected:
-        # Older agents cannot show that they continue a session.
+        # Older agents cannot prove that they are resuming their own session.
         if not new.instance_id and not old.instance_id and _is_same_machine(new, old):
             return Verdict.ADMIT
         return Verdict.REFUSE if has_answered else Verdict.WAIT

@@ -42,7 +42,7 @@ LINGER_SECONDS: Final = 5.0
 """How long an eviction delay continues after its cause is gone: when the first nodes return, others may be about to."""
 
 EVICTIONS_PER_SECOND: Final = 5
-"""The same for all cluster sizes, because the managers' capacity to replace tasks does not grow with them."""
+"""This rate does not grow with the cluster, because the managers' capacity to replace tasks does not either."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,7 +96,7 @@ class EvictionQueue:
         self._hold_seconds = 0.0
         self._lingers_until = -math.inf
         self._stopped_at = -math.inf
-        """When evictions were last stopped. Holds count from then: earlier heartbeats may not have got through."""
+        """When evictions were last suspended. Delays count from then, since earlier heartbeats may have been lost."""
 
     def take(
         self,

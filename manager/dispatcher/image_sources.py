@@ -28,7 +28,7 @@ class _Member:
 
 
 class SourceTree:
-    """The distribution tree of one image on one architecture. `serves` says whether a node shares images with peers."""
+    """The distribution tree of one image on one architecture. `serves` is true if a node shares images with peers."""
 
     def __init__(self) -> None:
         self._members: dict[str, _Member] = {}
@@ -45,7 +45,6 @@ class SourceTree:
         return node_id in self._holders
 
     def add_holder(self, node_id: str, *, serves: bool) -> None:
-        """Note that a node has the image."""
         member = self._members.get(node_id) or self._members.setdefault(node_id, _Member(node_id, serves))
         if not member.has_image:
             member.has_image, member.earlier = True, ()

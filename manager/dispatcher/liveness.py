@@ -48,19 +48,21 @@ nodes are late, the cause may be on those nodes.
 @dataclass
 class _HeartbeatState:
     session_id: str
-    at: float
+    heard_at: float
     period: float
     """The heartbeat period that the node was last sent."""
-    stalled: float
+    stall_total: float
     """The leader's total stall time when it last heard of the node."""
-    queueing: float = 0.0
-    """How much of `at` is an allowance for a new leader's queue of sessions. Using it up counts as being late."""
+    reconnect_seconds: float = 0.0
+    """How far a new leader moved `heard_at` into the future, to leave time for all nodes to reconnect. This postpones
+    the timeout, but the node still counts as late.
+    """
     lateness: float = 0.0
     deviation: float = 0.0
     away_until: float = 0.0
-    """Until then, missing heartbeats were announced or are not the node's fault."""
-    queued: float = 0.0
-    """When the node is checked next: never later than its deadline."""
+    """Until this time the node may be silent: it has announced a restart, or had no manager to connect to."""
+    check_at: float = 0.0
+    """The time of the node's next check, which is never later than its deadline."""
 
 
 class Liveness:
@@ -99,17 +101,17 @@ class Liveness:
     def expect(self, node_ids: Collection[str], *, now: float, after_outage: Collection[str] = ()) -> None:
         """Give the nodes that a new leader has not heard from yet some time to reconnect (swarm-pitfalls.md, 46).
 
-        `after_outage`: those of them that had no manager to connect to. They get longer.
+        The nodes in `after_outage` had no manager to connect to, and get more time.
         """
-        queueing = len(node_ids) / RECONNECTS_PER_SECOND
-        opened_by = now + queueing
+        reconnect_seconds = len(node_ids) / RECONNECTS_PER_SECOND
+        reconnected_by = now + reconnect_seconds
         new_ids = [node_id for node_id in node_ids if node_id not in self._nodes]
         for node_id in new_ids:
             self._nodes[node_id] = _HeartbeatState(
-                "", opened_by + NEW_LEADER_SECONDS, 0.0, self.stalled_seconds, queueing
+                "", reconnected_by + NEW_LEADER_SECONDS, 0.0, self.stalled_seconds, reconnect_seconds
             )
         for node_id in after_outage:
-            self._nodes[node_id].away_until = opened_by + OUTAGE_RECONNECT_SECONDS
+            self._nodes[node_id].away_until = reconnected_by + OUTAGE_RECONNECT_SECONDS
         for node_id in new_ids:
             # The period depends on the node count, so it is set after all nodes have been added.
             self._nodes[node_id].period = self.period_seconds
@@ -134,8 +136,10 @@ class Liveness:
         if state is None:
             return
         if now >= state.away_until:
-            self.note_delay(node_id, self._overdue_seconds(state, now) + self.stalled_seconds - state.stalled, now=now)
-        state.at, state.stalled, state.queueing = now, self.stalled_seconds, 0.0
+            self.note_delay(
+                node_id, self._overdue_seconds(state, now) + self.stalled_seconds - state.stall_total, now=now
+            )
+        state.heard_at, state.stall_total, state.reconnect_seconds = now, self.stalled_seconds, 0.0
         if self._timed_out_at.pop(node_id, None) is not None:
             self._schedule_check(node_id)
 
@@ -156,12 +160,12 @@ class Liveness:
         state = self._nodes.get(node_id)
         if state is None or state.session_id != session_id:
             return False
-        late = max(0.0, now - state.at - state.period)
+        late = max(0.0, now - state.heard_at - state.period)
         state.deviation += LATENESS_WEIGHT * (abs(late - state.lateness) - state.deviation)
         state.lateness += LATENESS_WEIGHT * (late - state.lateness)
         self.mark_alive(node_id, now=now)
         state.period = self.period_seconds
-        if self._deadline(state) < state.queued:
+        if self._deadline(state) < state.check_at:
             self._schedule_check(node_id)
         return True
 
@@ -219,10 +223,10 @@ class Liveness:
         while self._queue:
             check_at, node_id = self._queue[0]
             state = self._nodes.get(node_id)
-            if state is None or state.queued != check_at or node_id in self._timed_out_at:
+            if state is None or state.check_at != check_at or node_id in self._timed_out_at:
                 heapq.heappop(self._queue)
             elif (deadline := self._deadline(state)) > check_at:
-                state.queued = deadline
+                state.check_at = deadline
                 heapq.heapreplace(self._queue, (deadline, node_id))
             else:
                 return deadline
@@ -230,14 +234,14 @@ class Liveness:
 
     def _schedule_check(self, node_id: str) -> None:
         state = self._nodes[node_id]
-        state.queued = self._deadline(state)
-        heapq.heappush(self._queue, (state.queued, node_id))
+        state.check_at = self._deadline(state)
+        heapq.heappush(self._queue, (state.check_at, node_id))
 
     @staticmethod
     def _overdue_seconds(state: _HeartbeatState, now: float) -> float:
-        return now - (state.at - state.queueing) - state.period
+        return now - (state.heard_at - state.reconnect_seconds) - state.period
 
     @staticmethod
     def _deadline(state: _HeartbeatState) -> float:
         late = state.lateness + LATENESS_MARGIN * state.deviation
-        return max(state.at + grace_seconds(state.period) + min(late, LATENESS_SECONDS_MAX), state.away_until)
+        return max(state.heard_at + grace_seconds(state.period) + min(late, LATENESS_SECONDS_MAX), state.away_until)

@@ -70,7 +70,7 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             continue
         if status.state == task.state and _same_except_timestamp(status, task.status):
             continue
-        # Within RUNNING only details change, so the timestamp stays.
+        # The timestamp records when the state changed, so a change of details alone keeps it.
         timestamp = task.status.timestamp if status.state == task.state else now
         running_at = now if status.state is TaskState.RUNNING and not status.running_at else status.running_at
         changes.append(Update(replace(task, status=replace(status, timestamp=timestamp, running_at=running_at))))

@@ -26,16 +26,16 @@ from pyswarm.proto.model.objects import Node, Service, VolumeHome
 def required_volumes_on(snapshot: Snapshot, node_id: str) -> dict[str, RequiredVolume]:
     """Return the node's required volumes, by name."""
     node, required = snapshot.node(node_id), dict[str, RequiredVolume]()
-    for home in _homes_on(snapshot, node) if node is not None else ():
-        service_name, _, slot = home.id.rpartition(".")
-        service = snapshot.service_by_name(service_name) if home.written_volumes else None
+    for location in _locations_on(snapshot, node) if node is not None else ():
+        service_name, _, slot = location.id.rpartition(".")
+        service = snapshot.service_by_name(service_name) if location.written_volumes else None
         if service is None or not is_pinned_to_data(snapshot, service):
             continue
-        for source in sorted(written_directories(service.spec.task_template).intersection(home.written_volumes)):
+        for source in sorted(written_directories(service.spec.task_template).intersection(location.written_volumes)):
             name = name_on_node(expand_placeholders(source, slot_values(service_name, int(slot))), node)
-            has_left = relocation_of(snapshot, name, home.node_id, used_at=home.updated_at) is not None
-            if not has_placeholder(name) and not has_left and (name not in required or required[name].is_inherited):
-                required[name] = RequiredVolume(service_name, is_inherited=home.writer_id != service.id)
+            was_moved = relocation_of(snapshot, name, location.node_id, used_at=location.updated_at) is not None
+            if not has_placeholder(name) and not was_moved and (name not in required or required[name].is_inherited):
+                required[name] = RequiredVolume(service_name, is_inherited=location.writer_id != service.id)
     return required
 
 
@@ -44,19 +44,19 @@ def nodes_with_changed_requirements(event: Event, snapshot: Snapshot) -> set[str
     old, new = event.old if event.action == "update" else event.object, event.object
     if not isinstance(old, Service) or not isinstance(new, Service) or not keeps_data(old.spec.task_template):
         return set()
-    if event.action == "update" and _needs(old) == _needs(new):
+    if event.action == "update" and _volume_requirements(old) == _volume_requirements(new):
         return set()
-    homes = (snapshot.find(VolumeHome, volume_location_id(old.spec.name, slot)) for slot in count(1))
-    node_ids = {home.node_id for home in takewhile(bool, homes) if home is not None}
+    locations = (snapshot.find(VolumeHome, volume_location_id(old.spec.name, slot)) for slot in count(1))
+    node_ids = {location.node_id for location in takewhile(bool, locations) if location is not None}
     node_ids.update(task.node_id for task in snapshot.tasks_of_service(old.id))
     return {node.id for id in node_ids if id and (node := data_node(snapshot, id)) is not None}
 
 
-def _needs(service: Service) -> tuple[object, ...]:
+def _volume_requirements(service: Service) -> tuple[object, ...]:
     return service.spec.volume_policy, written_directories(service.spec.task_template)
 
 
-def _homes_on(snapshot: Snapshot, node: Node) -> Iterator[VolumeHome]:
+def _locations_on(snapshot: Snapshot, node: Node) -> Iterator[VolumeHome]:
     """Yield the volume locations on a node, and on removed nodes that its labels claim (a label may be wrong)."""
     yield from snapshot.found_by(VolumeHome, "node", node.id)
     for label in node.spec.labels:

@@ -26,11 +26,11 @@ def digests_of(changed: AssignmentDiff) -> dict[str, int]:
     return digests
 
 
-def without_held(complete: AssignmentDiff, held: Mapping[str, int]) -> AssignmentDiff:
+def without_held(complete: AssignmentDiff, agent_digests: Mapping[str, int]) -> AssignmentDiff:
     """Return the difference that gives the `complete` set to an agent that holds the items with these digests."""
     digests = digests_of(complete)
-    unchanged = {key for key, digest in digests.items() if held.get(key) == digest}
-    removed = [key.partition("/")[::2] for key in sorted(held.keys() - digests.keys())]
+    unchanged = {key for key, digest in digests.items() if agent_digests.get(key) == digest}
+    removed = [key.partition("/")[::2] for key in sorted(agent_digests.keys() - digests.keys())]
     return AssignmentDiff(
         update=tuple([assigned for assigned in complete.update if item_key("task", assigned.task.id) not in unchanged]),
         remove=tuple([id for kind, id in removed if kind == "task"]),
@@ -52,6 +52,6 @@ def _task_digest(assigned: AssignedTask) -> int:
 
 
 def _dependency_digest(dependency: Dependency) -> int:
-    if isinstance(dependency.held, Secret | Config):
-        return digest_of((dependency.id, dependency.held.created_at))  # its data is immutable, and may be large
-    return digest_of(dependency.held)
+    if isinstance(dependency.content, Secret | Config):
+        return digest_of((dependency.id, dependency.content.created_at))  # its data is immutable, and may be large
+    return digest_of(dependency.content)

@@ -89,14 +89,14 @@ class RenewalSlots:
     """Gives each node a time slot, at `TURNS_PER_SECOND`. A node that asks again keeps its slot until it has passed."""
 
     def __init__(self) -> None:
-        self._turn_at: dict[str, float] = {}
+        self._slot_at: dict[str, float] = {}
         self._next_at = 0.0
 
     def wait_seconds(self, node_id: str, *, now: float, at_least_seconds: float = 0.0) -> float:
         if now >= self._next_at:
-            self._turn_at.clear()
-        turn_at = self._turn_at.get(node_id)
-        if turn_at is None or turn_at < now:
-            turn_at = self._turn_at[node_id] = max(self._next_at, now + at_least_seconds)
-            self._next_at = turn_at + 1 / TURNS_PER_SECOND
-        return turn_at - now
+            self._slot_at.clear()
+        slot_at = self._slot_at.get(node_id)
+        if slot_at is None or slot_at < now:
+            slot_at = self._slot_at[node_id] = max(self._next_at, now + at_least_seconds)
+            self._next_at = slot_at + 1 / TURNS_PER_SECOND
+        return slot_at - now

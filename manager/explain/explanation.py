@@ -69,7 +69,6 @@ class Explanation(Struct, frozen=True):
 
 
 def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanation:
-    """Explain a task's state and placement."""
     is_waiting = _is_waiting(task)
     revision = _desired_revision(snapshot, task) if is_waiting else snapshot.revision_of(task)
     facts = [f"created because: {task.why}"] if task.why else []
@@ -107,7 +106,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     if service is not None and not task.is_live:
         slot = empty_slots(snapshot, service, snapshot.tasks_of_service(service.id)).get(slot_key(service, task))
         if slot is not None:
-            facts.append(f"its slot was given up: {slot.reason}" if slot.is_given_up else slot.reason)
+            facts.append(f"its slot was given up: {slot.reason}" if slot.is_final else slot.reason)
             advice += (slot.remedy,) if slot.remedy else ()
     conditions = conditions_of_tasks(snapshot, (task,))
     facts += conditions.facts
@@ -225,7 +224,7 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
     tasks = snapshot.tasks_of_node(node.id)
     assigned = [t for t in tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
     stopping = sum(not t.is_wanted for t in assigned)
-    facts = [f"holds {len(assigned)} tasks" + (f", {stopping} of which are to stop" if stopping else "")]
+    facts = [f"holds {len(assigned)} tasks" + (f", {stopping} of which are stopping" if stopping else "")]
     reasons = [(t, reason) for t in assigned if (reason := t.status.err or wait_reason(t))]
     facts += [f"{task_name(snapshot, task)}: {reason}" for task, reason in reasons[:WAITING_MAX]]
     if is_drained(node) and assigned:
@@ -279,13 +278,13 @@ def _empty_slot_facts(slots: Sequence[EmptySlot]) -> list[str]:
     counts = Counter(slot.cause for slot in slots)
     first = {slot.cause: slot for slot in reversed(slots)}
     return [
-        f"{count} {'given up' if first[cause].is_given_up else 'without a task'}: {first[cause].reason}"
+        f"{count} {'given up' if first[cause].is_final else 'without a task'}: {first[cause].reason}"
         for cause, count in counts.most_common(WAITING_MAX)
     ]
 
 
 def _wait_facts(service: Service, tasks: Sequence[Task]) -> list[str]:
-    """Return what the update and the tasks that have a node are waiting for, or what keeps them from running."""
+    """Describe what the update is waiting for, and what keeps the assigned tasks from running."""
     reasons = Counter(
         f"{enum_text(task.state) if task.is_wanted else 'stopping'}: {reason}"
         for task in tasks
@@ -323,8 +322,8 @@ def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> 
     idle = sum(not slot.is_running for slot in slots.values())
     order = "the new one first" if starts_first(service) else "the old one stops first"
     return [
-        f"{len(moving)} tasks are to be moved, {order}; at most {allowed} slots may be disturbed at once, "
-        f"and {idle} do not run now"
+        f"{len(moving)} tasks are to be moved, {order}; at most {allowed} slots may be disrupted at once, "
+        f"and {idle} are not running"
     ]
 
 
@@ -356,9 +355,9 @@ def _refusal_fact(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) 
     verdicts = verdicts_on(table.infos[node.id], revision, affinity_filter_for(snapshot, revision, table))
     refusals = ", ".join(f"{v.filter} ({v.refusal})" for v in verdicts if v.refusal)
     if not refusals and full_network(task):
-        return f"{task_name(snapshot, task)} may come here, but {task.status.err}"
+        return f"{task_name(snapshot, task)} could run here, but {task.status.err}"
     return f"{task_name(snapshot, task)} waits for a node; " + (
-        f"refused here by {refusals}" if refusals else "may come here"
+        f"refused here by {refusals}" if refusals else "it could run here"
     )
 
 

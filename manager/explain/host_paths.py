@@ -25,7 +25,7 @@ from pyswarm.proto.model.spec import LogDriver, Mount, ServiceSpec, TaskSpec, co
 from pyswarm.proto.model.states import Availability, MountType
 
 NODES_QUERIED_MAX = 100
-"""The limit per service. If a hundred nodes lack a path, a warning is useful even if other nodes have it."""
+"""The limit per service. If a hundred nodes lack a path, that is worth a warning even if other nodes have it."""
 
 Answers = Mapping[str, Collection[str]]
 """The missing paths, by node id."""

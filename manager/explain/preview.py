@@ -24,7 +24,7 @@ from pyswarm.proto.model.states import StableSlots, TaskState
 
 ROUNDS_MAX = 600
 UPDATE_STEPS = 12
-"""An update of many tasks is simulated in larger steps than it will really take."""
+"""A large update is simulated in about this many batches, whatever its real parallelism."""
 
 
 class TaskPlacement(Struct, frozen=True):
@@ -37,8 +37,6 @@ class TaskPlacement(Struct, frozen=True):
 
 
 class ServicePreview(Struct, frozen=True):
-    """The predicted changes to one service's tasks."""
-
     service_id: str
     kept: int
     stopped: int
@@ -144,7 +142,6 @@ class _Simulation:
             self._apply([Update(replace(service, spec=replace(service.spec, stable_slots=StableSlots.PARALLEL)))])
 
     def _raise_parallelism(self, service_id: str) -> None:
-        """Let an update of many tasks take larger steps."""
         service = self.snapshot.service(service_id)
         if service is None or service.spec.mode.is_job:
             return

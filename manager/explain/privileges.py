@@ -64,12 +64,12 @@ class NodePolicies:
         hint = f" Or change its constraints: it could run on {_names(elsewhere)}." if elsewhere else ""
         return [f"service {spec.name} will wait for a node: {advice}{hint}"]
 
-    def fit(self, spec: ServiceSpec, deployed: ContainerSpec | None, at: Collection[str] = ()) -> SkippedKeys:
-        """Return which of the formerly ignored keys must still be skipped for the service to keep running as before.
+    def fit(self, spec: ServiceSpec, deployed: ContainerSpec | None, node_ids: Collection[str] = ()) -> SkippedKeys:
+        """Return which of the keys that earlier releases ignored must still be skipped to keep the service running.
 
-        A key that the service already has is never skipped, even if a node has since forbidden it. `at` lists the nodes
-        of its tasks: a service with mounts must stay on those nodes, and a global service on all nodes. Nothing is
-        skipped for companions, because no earlier release ran them.
+        A key that the service already has is never skipped, even if a node has since forbidden it. A service with
+        mounts must stay on `node_ids`, the nodes of its tasks, and a global service on all nodes. Nothing is skipped
+        for companions, because no earlier release ran them.
         """
         container = spec.task_template.container_spec
         deployed_keys = () if deployed is None else parts_of(deployed)
@@ -95,7 +95,7 @@ class NodePolicies:
             required_groups = [group for group in eligible if group[0].description.allowance is not None]
         else:
             required_groups = [
-                [self._nodes[id]] for id in sorted(at) if id in self._nodes and mounts_of(spec.task_template)
+                [self._nodes[id]] for id in sorted(node_ids) if id in self._nodes and mounts_of(spec.task_template)
             ]
         deciding = legacy_groups or required_groups or [min(eligible, key=lambda group: len(denied_keys(group)))]
         keys = tuple(key for key in requested if any(key in denied_keys(group) for group in deciding))

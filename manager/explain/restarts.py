@@ -19,12 +19,12 @@ from pyswarm.proto.model.states import Availability, NodeState, RestartCondition
 
 
 class EmptySlot(Struct, frozen=True):
-    """`cause` is the same for slots that are empty for the same reason; `detail` is about this slot's last task."""
+    """`cause` groups similar slots, `detail` describes this slot's last task, and `is_final` means no restart."""
 
     cause: str
     detail: str = ""
     remedy: str = ""
-    is_given_up: bool = False
+    is_final: bool = False
 
     @property
     def reason(self) -> str:
@@ -61,7 +61,7 @@ def _explain_slot(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot
     policy = effective_restart_policy(service)
     decision = _decision(service, slot, policy)
     if decision is not None and decision.start_after is None:
-        return _given_up_slot(name, policy, last, decision)
+        return _slot_without_restart(name, policy, last, decision)
     if (unavailable := _unavailable_node(snapshot, slot)) is not None:
         return unavailable
     if decision is None or decision.start_after is None or not last.state.is_terminal:
@@ -82,7 +82,7 @@ def _decision(service: Service, slot: Slot, policy: RestartPolicy) -> RestartDec
     return restart_after_node_loss(policy, now=last.status.timestamp, why=reason)
 
 
-def _given_up_slot(name: str, policy: RestartPolicy, last: Task, decision: RestartDecision) -> EmptySlot:
+def _slot_without_restart(name: str, policy: RestartPolicy, last: Task, decision: RestartDecision) -> EmptySlot:
     start_again = f"Start again once the cause is fixed: `pyswarm service update --force {name}`"
     if policy.condition is RestartCondition.NONE:
         cause, change = "--restart-condition none", "--restart-condition any"
@@ -91,8 +91,8 @@ def _given_up_slot(name: str, policy: RestartPolicy, last: Task, decision: Resta
     else:
         cause, change = f"{_limit_text(policy)} is used up", "--restart-max-attempts 0"
     if last.state is TaskState.COMPLETE and policy.condition is not RestartCondition.ANY:
-        start_again = f"Nothing, if it is meant to run once. Otherwise run `pyswarm service update --force {name}`"
-    return EmptySlot(cause, decision.why, f"{start_again}; add `{change}` to always restart it.", is_given_up=True)
+        start_again = f"If it should run more than once, run `pyswarm service update --force {name}`"
+    return EmptySlot(cause, decision.why, f"{start_again}; add `{change}` to always restart it.", is_final=True)
 
 
 def _limit_text(policy: RestartPolicy) -> str:

@@ -27,7 +27,7 @@ def unsupported_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> li
 
 
 def _with_network_ids(spec: ServiceSpec) -> ServiceSpec:
-    """A built-in network's id is its name. Any other name will do as the id of an overlay, which may not exist yet."""
+    """Use names as network ids. That is right for built-in networks, and harmless for overlays, which may not exist."""
     template = spec.task_template
     networks = tuple(replace(net, network_id=net.network_id or net.network_name) for net in template.networks)
     return replace(spec, task_template=replace(template, networks=networks))

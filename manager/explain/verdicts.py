@@ -185,7 +185,7 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
         return f"Let node {name} take tasks: `pyswarm node update --availability active {name}`."
     if verdict.filter == NAMES[RESOURCES[0]]:
         return (
-            f"Free what is missing on {name} ({verdict.refusal}), add a node, or reserve less: "
+            f"Free up resources on {name} ({verdict.refusal}), add a node, or reserve less: "
             f"`pyswarm service update {service}`."
         )
     if verdict.filter == NAMES[CONSTRAINTS[0]]:
@@ -246,7 +246,7 @@ def _network_remedy(refusal: str, node: str) -> str:
         return f"Upgrade node {node}: it takes tasks with networks once its pyswarmd has been restarted."
     if refusal == NO_ENCRYPTION:
         return f"Give node {node} a kernel with WireGuard (Linux 5.6 or later), and restart its pyswarmd."
-    return f"Give node {node} what it lacks, and restart its pyswarmd: {refusal}."
+    return f"Install what node {node} lacks, and restart its pyswarmd: {refusal}."
 
 
 def _constraint_remedy(text: str, node: str, service: str) -> str:

@@ -63,7 +63,7 @@ def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence
         advice += remedies(snapshot, revision, (group,))
     advice += [f"Move its volumes to another node, and it follows them: `{move_command(node)}`." for node in present]
     advice.append(
-        "If it can do without the data that is there, it starts elsewhere with empty volumes: "
+        "If that data is not needed, start the task elsewhere with empty volumes: "
         f"`pyswarm service update --volume-policy empty {service}`."
     )
     return tuple(dict.fromkeys(advice))

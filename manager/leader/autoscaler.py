@@ -37,7 +37,6 @@ class Autoscaler:
         """The last decision on each service, by its id."""
 
     async def run(self) -> None:
-        """Run until cancelled."""
         while True:
             await self._wait_for_scales()
             started_at = self._clock.monotonic()

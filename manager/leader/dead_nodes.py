@@ -20,7 +20,6 @@ POLL_SECONDS = 5.0
 
 
 async def remove_dead_nodes(store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
-    """Run until cancelled."""
     started_at, jumps = clock.monotonic(), JumpDetector(clock)
     while True:
         await asyncio.sleep(POLL_SECONDS)

@@ -28,7 +28,7 @@ class DirtySet:
     """Services that were steady at their last reconciliation. Progress of their tasks does not make them dirty."""
     _depends_on_all_nodes: set[str] = field(default_factory=set)
     """Services that a change of any node affects, whether or not the node has one of their tasks."""
-    _held: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+    _waiting_on: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
     """Services that wait for a dependency before they start, by the dependency's name."""
 
     def mark_all(self, snapshot: Snapshot) -> None:
@@ -59,11 +59,11 @@ class DirtySet:
                 self._mark_services_on((event.old.node_id,), commit.snapshot)
             elif isinstance(subject, ManagedVolume) and is_relocation(event.old, subject):
                 self._mark_services_on(subject.former_node_ids, commit.snapshot)
-            if self._held and isinstance(subject, Task):
+            if self._waiting_on and isinstance(subject, Task):
                 # A task's progress may matter to dependent services even if it does not to its own.
                 self._mark_dependents(commit.snapshot.service(subject.service_id))
         if has_node_changed:
-            self.services |= self._depends_on_all_nodes.union(*self._held.values())
+            self.services |= self._depends_on_all_nodes.union(*self._waiting_on.values())
 
     def _affects_service(self, event: Event, commit: Commit) -> bool:
         """Whether a task event may change the decisions about the task's service."""
@@ -83,15 +83,15 @@ class DirtySet:
         for dependency in service.spec.depends_on:
             name = dependency.service.casefold()
             if exists and service.hold is not None:
-                self._held[name].add(service.id)
-            elif name in self._held:
-                self._held[name].discard(service.id)
-                if not self._held[name]:
-                    del self._held[name]
+                self._waiting_on[name].add(service.id)
+            elif name in self._waiting_on:
+                self._waiting_on[name].discard(service.id)
+                if not self._waiting_on[name]:
+                    del self._waiting_on[name]
 
     def _mark_dependents(self, service: Service | None) -> None:
         if service is not None:
-            self.services |= self._held.get(service.spec.name.casefold(), set())
+            self.services |= self._waiting_on.get(service.spec.name.casefold(), set())
 
     def _mark_node(self, node: Node, old: object, snapshot: Snapshot) -> None:
         if not isinstance(old, Node) or old.description.resources != node.description.resources:

@@ -16,7 +16,6 @@ from pyswarm.proto.errors import NotLeader, Unavailable
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
-"""Pause before retrying a write after a transient failure."""
 
 
 async def during_leadership(

@@ -42,7 +42,6 @@ from pyswarm.proto.model.objects import Task
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
-"""Pause before retrying after a transient failure."""
 
 
 NODES_PER_YIELD = 50
@@ -55,7 +54,7 @@ TASKS_PER_YIELD = 500
 """Tasks processed by reconciliation before yielding to the event loop: a few milliseconds."""
 
 TASKS_PER_SERVICE = 5
-"""The fixed cost of a decision, counted in tasks, so that thousands of empty services also make the loop yield."""
+"""A decision's fixed overhead, counted in tasks, so that thousands of empty services also make the loop yield."""
 
 PAUSE_SECONDS_MAX = 0.5
 """After a round of decisions the loop pauses as long as they took, up to this limit. Changes that arrive meanwhile are
@@ -92,7 +91,6 @@ class LeaderLoop:
         """By service, on the monotonic clock."""
 
     async def run(self) -> None:
-        """Run until cancelled."""
         while True:
             try:
                 await self._follow()
@@ -317,11 +315,11 @@ async def lead(
         group.create_task(clean_up_networks(store, writer), name="network-cleanup")
         group.create_task(maintain_volume_owners(store, writer, offload), name="volume-owners")
         for run in extra_loops:
-            group.create_task(_until_cancelled(run), name="leader-part")
+            group.create_task(_run_loop(run), name="leader-part")
         if wait_until_schedulable is not None:
             await wait_until_schedulable()
-        group.create_task(scheduler.run(), name="placing")
+        group.create_task(scheduler.run(), name="scheduler")
 
 
-async def _until_cancelled(run: Callable[[], Awaitable[None]]) -> None:
+async def _run_loop(run: Callable[[], Awaitable[None]]) -> None:
     await run()

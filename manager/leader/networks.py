@@ -22,7 +22,6 @@ PAUSE_SECONDS = 0.1
 
 
 async def clean_up_networks(store: Store, writer: Writer) -> None:
-    """Run until cancelled."""
     while True:
         try:
             await _round(store, writer)

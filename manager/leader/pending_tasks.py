@@ -149,7 +149,7 @@ class PendingTasks:
                 if isinstance(subject, Service) and isinstance(old, Service):
                     self._on_service_changed(old, subject)
                 elif isinstance(subject, Network) and isinstance(old, Network) and old.spec != subject.spec:
-                    self.fresh.update(dict.fromkeys(self._waiting))  # it may no longer need nodes that can encrypt
+                    self.fresh.update(dict.fromkeys(self._waiting))  # its tasks may no longer need encryption support
                 elif isinstance(subject, ManagedVolume | VolumeOperation):
                     self._retry_tasks_with_data(commit.snapshot)
 

@@ -28,7 +28,6 @@ from pyswarm.proto.model.states import Role
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
-"""Pause before failed role changes are retried."""
 
 
 def check_demotion(snapshot: Snapshot, node_id: str, reachable: Collection[str]) -> None:
@@ -73,7 +72,6 @@ class RoleChanges:
         self._consensus = consensus
 
     async def run(self) -> None:
-        """Run until cancelled."""
         while True:
             _, commits = self._store.view_and_watch({"node"})
             with commits:

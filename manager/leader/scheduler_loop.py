@@ -45,7 +45,6 @@ class SchedulerLoop:
         self._offload = offload
 
     async def run(self) -> None:
-        """Run until cancelled."""
         while True:
             try:
                 await self._follow()
@@ -65,7 +64,7 @@ class SchedulerLoop:
             while True:
                 has_written = False if pending.is_done else await self._round(pending)
                 if not pending.is_done and not has_written:
-                    continue  # otherwise our own write comes back as an event, which ends the wait
+                    continue  # after a write, fall through: its event will end the wait below
                 events = 0
                 for commit in await commits.next_batch():
                     pending.apply_commit(commit)

@@ -35,7 +35,7 @@ class StoredBackup(NamedTuple):
 
 
 class _VolumeRecord(msgspec.Struct):
-    """`/volume.json` of a backup. A node writes no time of creation for a cluster volume."""
+    """`/volume.json` of a backup. `created_at` is 0 for a cluster volume."""
 
     created_at: float
 
@@ -141,7 +141,7 @@ class TargetReader:
         try:
             return not msgspec.json.decode(record, type=_VolumeRecord).created_at
         except msgspec.DecodeError:
-            return False  # a power failure can empty only the record of a `local` volume
+            return False  # the file was truncated by a power failure, which only happens to `local` volumes
 
     async def set_protection(self, backup: StoredBackup, *, is_protected: bool) -> None:
         restic = self._restic(backup.volume)

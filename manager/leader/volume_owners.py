@@ -20,7 +20,6 @@ RETRY_SECONDS = 0.5
 
 
 async def maintain_volume_owners(store: Store, writer: Writer, offload: Offload) -> None:
-    """Run until cancelled."""
     while True:
         try:
             await _follow(store, writer, offload)
@@ -44,13 +43,13 @@ async def _follow(store: Store, writer: Writer, offload: Offload) -> None:
                 if plan.changes and (await writer.write_batch(plan.changes)).conflicted_parts:
                     return
             events = [event for commit in await commits.next_batch() for event in commit.events]
-            if any(map(_raises_format, events)):
+            if any(map(_changes_store_format, events)):
                 return
             services = [service for event in events for service in _with_changed_spec(event)]
             count = len(services)
 
 
-def _raises_format(event: Event) -> bool:
+def _changes_store_format(event: Event) -> bool:
     new, old = event.object, event.old
     return isinstance(new, Cluster) and isinstance(old, Cluster) and new.format != old.format
 

@@ -68,7 +68,7 @@ class ManagerTrust:
         root_ca = snapshot.cluster.root_ca
         self._follower.notice(root_ca.bundle_pem, is_report_due=is_report_due(snapshot, self._node_id, Role.MANAGER))
         if root_ca.rotation is None:
-            # Only once the rotation is over have all agents moved their sessions off these connections.
+            # Agents may still have sessions on the old connections until the rotation is over.
             for forwarder in self._forwarders:
                 forwarder.end_superseded_calls()
 

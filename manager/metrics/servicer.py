@@ -62,7 +62,7 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
 
     async def GetClusterMetrics(self, _request: pb.GetClusterMetricsRequest, _context: Any) -> pb.ClusterMetrics:
         async with self._scrape_lock:
-            # A leader that is cut off would report a healthy cluster.
+            # Confirm the quorum first, or a partitioned leader would report a healthy cluster.
             await self._engine.read_barrier()
             if (dispatcher := self._dispatcher()) is None:
                 raise NotLeader

@@ -111,7 +111,7 @@ def _delay_seconds(event: Event) -> float:
     new, old = event.object, event.old
     is_update = event.action == "update"
     if isinstance(new, ManagedVolume):
-        is_same = is_update and isinstance(old, ManagedVolume) and _restore_facts(old) == _restore_facts(new)
+        is_same = is_update and isinstance(old, ManagedVolume) and _fields_for_restore(old) == _fields_for_restore(new)
         return float("inf") if is_same else VOLUME_DELAY_SECONDS
     if isinstance(new, VolumeHome):
         return VOLUME_DELAY_SECONDS  # without it, a restored service could start with an empty volume
@@ -125,7 +125,7 @@ def _delay_seconds(event: Event) -> float:
     return CHANGE_DELAY_SECONDS
 
 
-def _restore_facts(volume: ManagedVolume) -> object:
+def _fields_for_restore(volume: ManagedVolume) -> object:
     targets = {backup.target for backup in volume.backups}
     cluster = volume.cluster and (volume.cluster.epoch, volume.cluster.options)
     return volume.name, volume.node_id, volume.policy, targets, volume.copies, cluster

@@ -161,7 +161,7 @@ class _Deployment:
             policy = local.policy
             options = {"backup": policy.target, "backup-schedule": policy.schedule, "backup-keep": policy.keep}
             return replace(local, cluster=ClusterVolume({key: value for key, value in options.items() if value}))
-        # With the store's version, a volume that is created again does not get its predecessor's repository.
+        # Include the store's version, so that a recreated volume does not reuse the old one's backup repository.
         digest = hashlib.sha256(f"{name} {service.id} {self._before.version}".encode()).digest()
         return ManagedVolume(encode_base36(int.from_bytes(digest[:16]), ID_LENGTH), name=name, cluster=ClusterVolume())
 

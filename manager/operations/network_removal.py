@@ -24,7 +24,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Attachment, Network, Service, Task
 
-NAMED_MAX: Final = 10
+NAMES_MAX: Final = 10
 
 
 class NetworkUse(NamedTuple):
@@ -142,8 +142,8 @@ def container_name(snapshot: Snapshot, task: Task) -> str:
 
 def describe_names(kind: str, names: Sequence[str]) -> str:
     """Return "service a", or "services a, b and 3 more"."""
-    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    return f"{kind}{'s' if len(names) > 1 else ''} {mask_names(*islice(names, NAMED_MAX))}{more}"
+    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+    return f"{kind}{'s' if len(names) > 1 else ''} {mask_names(*islice(names, NAMES_MAX))}{more}"
 
 
 def _last_task(snapshot: Snapshot, network: Network) -> Task | None:

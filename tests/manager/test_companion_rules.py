@@ -184,7 +184,7 @@ async def running(*specs: object) -> AccessApi:
 
 def delivered(api: AccessApi) -> list[str]:
     needs = assignments_of(api.store.view, "n").needs
-    return sorted(need.held.spec.name for need in needs.values() if need.kind == "payload")
+    return sorted(need.content.spec.name for need in needs.values() if need.kind == "payload")
 
 
 async def test_what_only_a_companion_uses_is_resolved_delivered_and_kept() -> None:
@@ -252,7 +252,7 @@ def test_each_image_gets_the_login_of_its_own_registry() -> None:
     snapshot = with_task(a_service(spec=with_companions(*companions, spec=a_service_spec(image="a.test/web:1"))))
     logins = {"a.test": password_login("a", "1"), "b.test": password_login("b", "2")}
     snapshot = snapshot.with_changes(with_service_logins(snapshot, Plan(), ["web"], logins, now=1).changes, version=2)
-    assert {need.id: need.held for need in assignments_of(snapshot, "n").needs.values()} == {
+    assert {need.id: need.content for need in assignments_of(snapshot, "n").needs.values()} == {
         "a.test/web:1": (logins["a.test"],),
         "b.test/shipper:1": (logins["b.test"],),
     }

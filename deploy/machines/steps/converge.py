@@ -48,8 +48,8 @@ def converge(
     if is_dry_run:
         report("Nothing was changed.")
         return None
-    is_lossy = to_remove or any(isinstance(warning, DataLossWarning) for warning in warnings)
-    if is_lossy or (price.items and not _is_unchanged(deployment.record, before)):
+    may_lose_data = to_remove or any(isinstance(warning, DataLossWarning) for warning in warnings)
+    if may_lose_data or (price.items and not _is_unchanged(deployment.record, before)):
         deployment.interaction.confirm("Continue?")
     with records.locked(deployment.directory, expected=before):
         if desired.artefact:

@@ -35,10 +35,12 @@ def active_members(members: Sequence[Member], role: Role) -> list[Member]:
 
 def surplus(members: Sequence[Member], desired: DesiredCluster) -> list[Member]:
     """Return the members to remove in order to reach the desired counts."""
-    return [m for role in Role for m in _least_needed(active_members(members, role), keep=desired_count(desired, role))]
+    return [
+        m for role in Role for m in _pick_for_removal(active_members(members, role), keep=desired_count(desired, role))
+    ]
 
 
-def _least_needed(members: Sequence[Member], *, keep: int) -> list[Member]:
+def _pick_for_removal(members: Sequence[Member], *, keep: int) -> list[Member]:
     """Pick idle members first, so that an interrupted command picks the same ones again; then from the fullest zone."""
     idle = [member for member in reversed(members) if _is_idle(member)]
     to_remove = sorted(idle, key=lambda member: member.is_ready)[: max(len(members) - keep, 0)]

@@ -13,8 +13,8 @@ from pyswarm.proto.errors import SwarmError, Unreachable
 _FIRST_PAUSE_SECONDS = 0.2
 _PAUSE_SECONDS_MAX = 5.0
 _REPORT_INTERVAL_SECONDS = 30.0
-_LISTED_MAX = 8
-_LOGS_MAX = 2
+_MAX_PENDING_LINES = 8
+_MAX_LOGS_SHOWN = 2
 _LOG_LINES = 20
 
 Pending = Mapping[str, str]
@@ -74,12 +74,16 @@ def wait_until_ready(
 
 def _lines(pending: Pending) -> Sequence[str]:
     lines = [f"{subject}: {reason}" for subject, reason in pending.items()]
-    return lines if len(lines) <= _LISTED_MAX else [*lines[:_LISTED_MAX], f"{len(lines) - _LISTED_MAX} more"]
+    return (
+        lines
+        if len(lines) <= _MAX_PENDING_LINES
+        else [*lines[:_MAX_PENDING_LINES], f"{len(lines) - _MAX_PENDING_LINES} more"]
+    )
 
 
 def _timeout_error(deployment: Deployment, pending: Pending) -> DeployError:
     machines = {machine.id: machine for machine in deployment.provider.machines()}
-    for machine in [machines[subject] for subject in pending if subject in machines][:_LOGS_MAX]:
+    for machine in [machines[subject] for subject in pending if subject in machines][:_MAX_LOGS_SHOWN]:
         deployment.report(f"--- the log of {machine.id}\n{log_of(deployment, machine, lines=_LOG_LINES)}")
     is_ssh_blocked = deployment.spec.is_self_bootstrapping and any("timed out" in reason for reason in pending.values())
     return DeployError(

@@ -9,7 +9,7 @@ def price_text(price: Price) -> str:
         return price.note or "Nothing is billed."
     costs = [None if item.dollars_per_hour is None else item.count * item.dollars_per_hour for item in price.items]
     rows = [[item.what, f"{item.count:g}", *_cells(cost)] for item, cost in zip(price.items, costs, strict=True)]
-    total = ["at least" if None in costs else "in all", "", *_cells(sum(cost or 0 for cost in costs))]
+    total = ["at least" if None in costs else "total", "", *_cells(sum(cost or 0 for cost in costs))]
     return f"{render_table(['WHAT', 'COUNT', 'AN HOUR', 'A MONTH'], [*rows, total])}\n{price.note}".rstrip()
 
 

@@ -65,7 +65,7 @@ def upgrade(
         unlock_key = "" if cluster_state.query_error else _unlock_key(cluster)
         for m in filter(is_manager, members):
             if m in outdated:
-                _wait_until_safe_to_restart(deployment, cluster, m, is_alone=sum(map(is_manager, members)) == 1)
+                _wait_until_safe_to_restart(deployment, cluster, m, is_only=sum(map(is_manager, members)) == 1)
                 _install_or_restart(deployment, m.machine, artefact)
             # This includes a machine that was upgraded just before an interruption.
             _wait_until_rejoined(deployment, cluster, [m], unlock_key=unlock_key)
@@ -79,15 +79,15 @@ def upgrade(
 
 
 def _upgrade_workers(
-    deployment: Deployment, cluster: Cluster, workers: Sequence[Member], outdated: Sequence[Member], at_once: int
+    deployment: Deployment, cluster: Cluster, workers: Sequence[Member], outdated: Sequence[Member], batch_size: int
 ) -> None:
     outdated_ids = {m.machine.id for m in outdated}
     # If the package has broken one worker, a retry must not spread it to the next.
     if unready := [m for m in workers if m.machine.id not in outdated_ids and not m.is_ready]:
         _wait_until_rejoined(deployment, cluster, unready)
     workers = [m for m in workers if m.machine.id in outdated_ids]
-    for start in range(0, len(workers), at_once):
-        batch = workers[start : start + at_once]
+    for start in range(0, len(workers), batch_size):
+        batch = workers[start : start + batch_size]
         run_parallel(batch, lambda m: _install_or_restart(deployment, m.machine, deployment.record.desired.artefact))
         _wait_until_rejoined(deployment, cluster, batch)
 
@@ -114,8 +114,8 @@ def _unlock_key(cluster: Cluster) -> str:
     return last_line(checked_output(result, "failed to check whether the managers need an unlock key"))
 
 
-def _wait_until_safe_to_restart(deployment: Deployment, cluster: Cluster, member: Member, *, is_alone: bool) -> None:
-    if is_alone:
+def _wait_until_safe_to_restart(deployment: Deployment, cluster: Cluster, member: Member, *, is_only: bool) -> None:
+    if is_only:
         deployment.report(f"{member.machine.id} is the only manager: no change is possible until it is back")
         return
 

@@ -96,8 +96,10 @@ def _docker_errors(kind: str, name: str) -> Iterator[None]:
     except FailedPrecondition as error:
         if error.reason != Reason.IN_USE_BY_SERVICES:
             raise
-        head, _, users = error.message.partition(" is in use by the following services: ")
-        message = f"{kind} '{head.partition(' ')[2]}' is in use by the following service{'s' * (',' in users)}: {users}"
+        head, _, services = error.message.partition(" is in use by the following services: ")
+        message = (
+            f"{kind} '{head.partition(' ')[2]}' is in use by the following service{'s' * (',' in services)}: {services}"
+        )
         raise InvalidArgument(f"rpc error: code = InvalidArgument desc = {message}", remedy=error.remedy) from error
 
 

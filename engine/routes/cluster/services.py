@@ -247,7 +247,7 @@ def _networks(listing: pb.ListServicesResponse) -> dict[str, Network]:
 
 @asynccontextmanager
 async def docker_port_conflict(node: Node, spec: ServiceSpec, service_id: str = "") -> AsyncIterator[None]:
-    """Reword a port conflict as Docker does. That message also needs the other service's id and publish mode."""
+    """Reword a port conflict in Docker's terms, looking up the other service's id and publish mode for the message."""
     try:
         yield
     except AlreadyExists as error:

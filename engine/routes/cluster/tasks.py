@@ -28,7 +28,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 routes = Routes()
 
 _TASKS_PER_CHUNK: Final = 200
-"""A large cluster's tasks are a hundred megabytes of JSON: too much to hold, or to encode without yielding."""
+"""A large cluster's tasks are 100 MB of JSON: too much to buffer, or to encode without blocking the event loop."""
 
 
 @routes.on("GET", "/tasks")

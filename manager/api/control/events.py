@@ -76,6 +76,6 @@ def _messages(commit: Commit, kinds: set[str], rights: Rights) -> list[pb.Cluste
 
 
 def _redacted(event: Event, rights: Rights) -> Event:
-    if event.kind == "task":  # both sides, because the event lists what differs
+    if event.kind == "task":  # redact the old task too, because the event reports what changed
         return replace(event, object=rights.redact(event.object), old=event.old and rights.redact(event.old))
     return replace(event, object=rights.redact(event.object)) if event.kind == "volume" else event

@@ -94,9 +94,9 @@ class RegistryLoginMethods:
         refusals: list[NotFound | PermissionDenied] = []
         stored = decide.logins_for(snapshot, request.reference, services)
         supplied = [request.login] if request.login.ByteSize() else []
-        # Without a login in the query, the runtime uses this node's own, if it has one.
-        first = [*supplied, None] if request.as_node else []
-        for login in (*first, *(to_message(entry, runtime_pb2.RegistryLogin) for entry in stored)):
+        # None makes the runtime use this node's own login, if it has one.
+        node_logins = [*supplied, None] if request.as_node else []
+        for login in (*node_logins, *(to_message(entry, runtime_pb2.RegistryLogin) for entry in stored)):
             query = runtime_pb2.ResolveImageRequest(reference=request.reference, login=login)
             try:
                 async with self._runtime(registry) as runtime:

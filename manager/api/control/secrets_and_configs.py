@@ -54,12 +54,12 @@ def config_spec(message: types_pb2.ConfigSpec) -> ConfigSpec:
 
 
 async def off_loop_for_templates(template_drivers: Iterable[str], validate: Callable[[], T]) -> T:
-    """Run `validate`, in a thread if it renders templates: each may take half a second, and Raft needs the loop."""
+    """Run `validate`, in a thread if it renders templates: each may take half a second, which would stall Raft."""
     return await asyncio.to_thread(validate) if any(template_drivers) else validate()
 
 
 def create_decision(spec: SecretSpec | ConfigSpec, new_id: Callable[[], str], rights: Rights) -> Decide:
-    """Return the decision function for a create. Like the next four, it serves both unary and streamed writes."""
+    """Return the function that plans the creation. Unary and streamed writes share it, like those below."""
 
     def decide(snapshot: Snapshot) -> Plan:
         check_request(rights, snapshot, (spec,))
@@ -187,7 +187,6 @@ class PayloadMethods:
         return plan
 
     async def _create(self, spec: SecretSpec | ConfigSpec) -> Secret | Config:
-        """Write a new secret or config and return it."""
         version, plan = await self._writer.update(create_decision(spec, self._entropy.new_id, caller_rights()))
         created = plan.written(Secret, version) or plan.written(Config, version)
         assert created is not None

@@ -164,7 +164,9 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
             if current.root_ca.certificate_pem != cluster.root_ca.certificate_pem:
                 # The rotation may end without waiting for this node, which would keep a retired root's certificate.
                 raise Unavailable("the root CA was rotated while this node was joining", remedy="Join again.")
-            return Plan((Expect("cluster", current.id, current.version), Create(node)), why="it showed a join token")
+            return Plan(
+                (Expect("cluster", current.id, current.version), Create(node)), why="it presented a valid join token"
+            )
 
         await self._writer.update(admit)
         log.info("node admitted", node=node_id, role=role.name.lower(), hostname=node.description.hostname)
@@ -231,7 +233,7 @@ class LocalCAServicer(_Issuer, ca_pb2_grpc.LocalCAServicer):
                 remedy="Run the command on that manager, or use a context: `pyswarm user create NAME --role admin`.",
             )
         identity = NodeIdentity(self._node_id, Role.MANAGER, cluster.id)
-        profile = node_profile(identity, expiry_seconds=ADMINISTRATOR_SECONDS, serves=False)
+        profile = node_profile(identity, expiry_seconds=ADMINISTRATOR_SECONDS, is_server=False)
         certificate = await self._signer.sign(cluster.root_ca, request.csr_pem, profile)
         log.info("administrator certified", node=self._node_id)
         return pb.CertifyAdministratorResponse(

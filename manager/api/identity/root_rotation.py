@@ -32,7 +32,7 @@ from pyswarm.proto.v1 import root_rotation_pb2_grpc, types_pb2
 
 log = get_logger(__name__)
 
-WAITS_MAX: Final = 100  # the most nodes that a status lists as holding up the rotation
+WAITS_MAX: Final = 100  # how many blocking nodes a rotation's status lists
 
 
 class RootRotationsServicer(root_rotation_pb2_grpc.RootRotationsServicer):

@@ -57,7 +57,7 @@ class UsersServicer(users_pb2_grpc.UsersServicer):
     async def _enroll(
         self, request: pb.CreateUserRequest | pb.InviteUserRequest, plan_for: Callable[[Snapshot, decide.Grant], Plan]
     ) -> pb.Enrollment:
-        """Commit the plan that grants the request's key, or else a new invitation."""
+        """Register the request's key for the user. If the request has no key, create an invitation instead."""
         now = self._clock.now()
         grant: decide.Grant
         if request.HasField("key"):

@@ -45,7 +45,7 @@ class BackupTargetsServicer:
             key=request.key,
         )
         await self._check_location(target, may_initialize=True)
-        # The record comes first, because the backup must contain it.
+        # Store the target before the first backup, so that the backup includes it.
         async with self._writer.serialized():
             await self._writer.update(lambda snapshot: decide.create_target(snapshot, target))
         target = await self._back_up(target.id)

@@ -47,14 +47,14 @@ class TargetBackupsServicer:
         backup_targets_pb2_grpc.add_TargetBackupsServicer_to_server(servicer, server)
 
     async def ListTargetVolumes(self, request: pb.BackupTargetName, context: Any) -> pb.ListTargetVolumesResponse:
-        with self._slot():
+        with self._limit_concurrency():
             reader = await self._reader(pb.BackupSelector(target=request.name))
             await self._recorder.record("target-volume.list", reader.target.id)
             return pb.ListTargetVolumesResponse(volumes=map(self._volume_message, await reader.volumes()))
 
     async def ListTargetBackups(self, request: pb.BackupSelector, context: Any) -> pb.ListTargetBackupsResponse:
         action = "target-backup.list"
-        with self._slot():
+        with self._limit_concurrency():
             with self._recording_refusals(action, request):
                 reader = await self._reader(request)
                 backups = await reader.backups()
@@ -62,7 +62,7 @@ class TargetBackupsServicer:
             return self._backups_message(reader, backups)
 
     async def ListBackupFiles(self, request: pb.BackupPath, context: Any) -> AsyncIterator[pb.BackupFiles]:
-        with self._slot():
+        with self._limit_concurrency():
             reader, backup, path = await self._open_files("backup-file.list", request)
             async with aclosing(reader.files(backup, path)) as batches:
                 async for nodes in batches:
@@ -70,7 +70,7 @@ class TargetBackupsServicer:
                         yield pb.BackupFiles(files=map(_file_message, entries))
 
     async def ReadBackupFile(self, request: pb.BackupPath, context: Any) -> AsyncIterator[pb.BackupFileChunk]:
-        with self._slot():
+        with self._limit_concurrency():
             reader, backup, path = await self._open_files("backup-file.read", request)
             file = await reader.regular_file(backup, path)
             yield pb.BackupFileChunk(file=_file_message(file))
@@ -79,11 +79,11 @@ class TargetBackupsServicer:
                     yield pb.BackupFileChunk(data=chunk)
 
     async def ProtectBackup(self, request: pb.BackupSelector, context: Any) -> pb.ListTargetBackupsResponse:
-        with self._slot():
+        with self._limit_concurrency():
             return await self._set_protection("backup.protect", request, is_protected=True)
 
     async def UnprotectBackup(self, request: pb.BackupSelector, context: Any) -> pb.ListTargetBackupsResponse:
-        with self._slot():
+        with self._limit_concurrency():
             return await self._set_protection("backup.unprotect", request, is_protected=False)
 
     async def RestoreTargetVolume(
@@ -92,7 +92,7 @@ class TargetBackupsServicer:
         from pyswarm.manager.volumes.target_contents import RestoreDestination, restore_from_target
 
         _refuse_cluster_state(request.backup)
-        with self._slot():
+        with self._limit_concurrency():
             reader = await self._reader(request.backup)
             backup = await reader.backup_of(await reader.one_volume(), request.backup.id)
             is_cluster = await reader.is_of_cluster_volume(backup)
@@ -161,7 +161,7 @@ class TargetBackupsServicer:
         )
 
     @contextmanager
-    def _slot(self) -> Iterator[None]:
+    def _limit_concurrency(self) -> Iterator[None]:
         is_admin = caller_rights().is_admin
         if self._calls_by_is_admin[is_admin] >= CALLS_MAX:
             raise ResourceExhausted(

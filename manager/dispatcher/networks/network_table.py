@@ -27,7 +27,7 @@ from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.states import TaskState
 
 EMPTY_COMMIT_COST: Final = 10
-"""Replaying a commit takes as long as loading this many objects, and one more for each event."""
+"""The fixed cost of replaying a commit, where loading one object or applying one event costs 1."""
 
 
 class StoppingTask(Struct, frozen=True):
@@ -39,8 +39,6 @@ class StoppingTask(Struct, frozen=True):
 
 @dataclass
 class _AffectedIds:
-    """The ids of the objects to check."""
-
     networks: set[str] = field(default_factory=set)
     services: set[str] = field(default_factory=set)
     nodes: set[str] = field(default_factory=set)
@@ -142,12 +140,12 @@ class NetworkTable:
                 self._add_affected(affected, event)
         # Runs after this commit's revisions were counted. If one was deleted, its service may no longer be networked.
         if self._networked_services or affected.services:
-            named = self._slot_names.task_ids
+            aliased_task_ids = self._slot_names.task_ids
             for event in tasks:
                 task = event.object
                 assert isinstance(task, Task)
                 is_networked = task.service_id in self._networked_services or task.service_id in affected.services
-                if is_networked and (_affects_views(event) or task.id in named):
+                if is_networked and (_affects_views(event) or task.id in aliased_task_ids):
                     affected.tasks.add(task.id)
         return affected
 

@@ -26,7 +26,7 @@ class Hold:
     number: int
     tasks: tuple[tuple[str, str], ...]
     awaited: list[str]
-    """The last of these nodes has not confirmed the hold; the others may have. Empty once the hold has ended."""
+    """The nodes to wait for. Only the last is known not to have confirmed yet. Empty once the hold has ended."""
 
 
 class Releases:
@@ -44,13 +44,13 @@ class Releases:
         """By node: the sequence number of each unanswered request, and the hold up to which its receipt confirms."""
         self._confirmed: dict[str, int] = {}
         self._blocked_by: dict[str, set[Hold]] = {}
-        """Each hold that has not ended, under the last node of its `awaited`."""
-        self._held: dict[str, set[str]] = {}
+        """The active holds, keyed by the node that each is currently waiting for."""
+        self._held_task_ids: dict[str, set[str]] = {}
         self._deadlines: list[tuple[float, int, Hold]] = []
 
     def held_on(self, node_id: str) -> Collection[str]:
         """Return the ids of a node's tasks whose stop must not be sent yet."""
-        return self._held.get(node_id, ())
+        return self._held_task_ids.get(node_id, ())
 
     def connected(self, node_ids: Iterable[str]) -> set[str]:
         """Return the nodes among `node_ids` that can send a receipt."""
@@ -68,7 +68,7 @@ class Releases:
         new_tasks = tuple([(node_id, id) for node_id, id in tasks if id not in self.held_on(node_id)])
         hold = Hold(self._last_number, new_tasks, list(awaited))
         for node_id, task_id in hold.tasks:
-            self._held.setdefault(node_id, set()).add(task_id)
+            self._held_task_ids.setdefault(node_id, set()).add(task_id)
         self._unrequested |= dict.fromkeys(awaited, hold.number)
         self._blocked_by.setdefault(hold.awaited[-1], set()).add(hold)
         heapq.heappush(self._deadlines, (until, hold.number, hold))
@@ -155,9 +155,9 @@ class Releases:
 
     def _release(self, ended: list[Hold]) -> list[Hold]:
         for node_id, task_id in (task for hold in ended for task in hold.tasks):
-            self._held[node_id].discard(task_id)
-            if not self._held[node_id]:
-                del self._held[node_id]
+            self._held_task_ids[node_id].discard(task_id)
+            if not self._held_task_ids[node_id]:
+                del self._held_task_ids[node_id]
         if not self._blocked_by:  # no hold is left
             for by_node in (self._unrequested, self._requests, self._confirmed):
                 by_node.clear()

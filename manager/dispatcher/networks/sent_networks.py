@@ -41,10 +41,10 @@ class SentNetworks:
         """
         self._node_id = node_id
         self._kinds = kinds
-        self._place: LocalNodeInfo | None = None
+        self._sent_role: LocalNodeInfo | None = None
         self._sent: dict[str, tuple[Topic, int]] = {}
         self._wants_digests = held is not None
-        self._held = {
+        self._resume_digests = {
             id: digest
             for key, digest in (held or {}).items()
             if key == item_key(_kind(id := key.partition("/")[2]), id)
@@ -65,7 +65,7 @@ class SentNetworks:
     def catch_up(self, table: NetworkTable) -> PendingUpdate:
         """Return the part of the table's current state that the node has not received, and record it as sent."""
         node = table.snapshot.node(self._node_id)
-        held, self._held = self._held, {}
+        held, self._resume_digests = self._resume_digests, {}
         if (
             not self.supports_networks
             or node is None
@@ -86,7 +86,7 @@ class SentNetworks:
                 digests[item_key(_kind(topic.id), topic.id)] = topic.digest
             self._sent[topic.id] = (topic, topic.version)
             topic.up_to_date.add(self._node_id)
-        is_new, self._place = place != self._place, place
+        is_new, self._sent_role = place != self._sent_role, place
         return PendingUpdate(place if is_new else None, tuple(chunks), _withdrawals([*sent, *held]), digests)
 
     def _topics(self, table: NetworkTable) -> list[Topic]:

@@ -18,7 +18,6 @@ class SlotNames:
     def __init__(self) -> None:
         self._slots: dict[SlotId, dict[str, Contribution]] = {}
         self.task_ids: set[str] = set()
-        """The tasks in those slots."""
 
     def swap(self, task_id: str, old: Contribution | None, new: Contribution | None) -> list[Swap]:
         """Record a task's new contribution. Return the old and new effective contributions in its slot."""

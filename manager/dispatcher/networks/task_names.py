@@ -32,8 +32,8 @@ def host_names(task: Task, revision: Revision, node: Node) -> tuple[str, ...]:
 def own_aliases(task: Task, revision: Revision, node: Node, reference: NetworkReference) -> tuple[str, ...]:
     """Return the task aliases that differ from slot to slot.
 
-    One is written with a final dot, for reverse lookups: the container's fully qualified host name if that is among
-    them, otherwise the first with the most labels.
+    The canonical name, which reverse lookups return, gets a trailing dot. It is the container's fully qualified host
+    name if that is an alias, and otherwise the first alias with the most labels.
     """
     templates = [alias for alias in reference.task_aliases if _differs_by_task(alias)]
     if not templates or not (names := _expanded(templates, _placeholder_values(task, revision, node))):

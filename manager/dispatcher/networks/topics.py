@@ -134,7 +134,7 @@ class Topics:
         subscriptions = self._subscriptions.setdefault(node_id, {})
         for id in contribution.topics:
             topic = self._topics[id]
-            if not _add(subscriptions, id, delta):
+            if not _adjust_count(subscriptions, id, delta):
                 topic.subscribers.discard(node_id)
                 topic.up_to_date.discard(node_id)
                 self._woken.add(node_id)
@@ -144,7 +144,7 @@ class Topics:
             self._woken |= self._wide_services[id].count(node_id, service_id, delta)
             if peer is None:
                 continue
-            if not _add(self._peers[id], peer.number, delta):
+            if not _adjust_count(self._peers[id], peer.number, delta):
                 self._put(id, peer.number, None, service_id)
             elif delta > 0:
                 self._put(id, peer.number, peer, service_id)
@@ -159,7 +159,7 @@ class Topics:
         elif delta > 0:
             self._engine_addresses.pop(node.number, None)  # an Engine node may have had this number before
         for protocol, port in contribution.served:
-            _add(self._serving_tasks, (protocol, port, node.number, contribution.has_ipv6), delta)
+            _adjust_count(self._serving_tasks, (protocol, port, node.number, contribution.has_ipv6), delta)
 
     def _put_shares(self, contribution: Contribution) -> None:
         if (node := contribution.peer or contribution.engine_node) is None:
@@ -194,7 +194,7 @@ def _membership(contribution: Contribution) -> tuple[object, ...]:
     )
 
 
-def _add(counts: dict[K, int], key: K, delta: int) -> int:
+def _adjust_count(counts: dict[K, int], key: K, delta: int) -> int:
     """Change a count and return it. A count of zero is deleted."""
     count = counts[key] = counts.get(key, 0) + delta
     if not count:

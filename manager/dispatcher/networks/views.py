@@ -84,8 +84,8 @@ def _tasks_on(snapshot: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, P
         ]
         occupied = {named_slot(task, revision) for task, revision, _, _ in placed if not is_waiting(task)} - {None}
         for task, revision, node, peer in placed:
-            is_behind = is_waiting(task) and named_slot(task, revision) in occupied
-            endpoints = endpoints_of(task, revision, node, has_own_names=not is_behind)
+            awaits_slot = is_waiting(task) and named_slot(task, revision) in occupied
+            endpoints = endpoints_of(task, revision, node, has_own_names=not awaits_slot)
             if (endpoint := endpoints.get(network_id)) is not None:
                 yield endpoint.to_endpoint(), peer
 
@@ -146,7 +146,7 @@ def addresses_of(task: Task, revision: Revision) -> dict[str, str]:
 def _attachments_of(task: Task, revision: Revision) -> Iterator[tuple[NetworkReference, str]]:
     references = revision.task_template.networks
     if references and references[0].network_id == BRIDGE:
-        references = references[1:]  # the proxy's network may follow
+        references = references[1:]  # the bridge network has no allocated address, but the proxy's network does
     return zip(references, task.addresses, strict=False)
 
 

@@ -48,7 +48,7 @@ class Assigner:
         self.woken = asyncio.Event()
         """Set while there may be something to send."""
         self._sent_networks = SentNetworks(node_id, kinds, held)
-        self._held = held
+        self._resume_digests = held
         """The digests of what the agent has from earlier sessions. Cleared once the first message is built."""
         self._sequence = 0
         self._have_tasks_changed = True
@@ -126,15 +126,15 @@ class Assigner:
             return None
         self._sequence += 1
         message = PendingMessage(self._sequence, changed, network_update, wants_receipt)
-        if self._held:
+        if self._resume_digests:
             message = replace(
                 message,
-                changed=without_held(changed, self._held),
+                changed=without_held(changed, self._resume_digests),
                 is_resumed=True,
                 stored_statuses=stored_statuses(self.sent.tasks.values()),
             )
-            self._held = {}
-        if self._held is not None and message.changed:
+            self._resume_digests = {}
+        if self._resume_digests is not None and message.changed:
             message = replace(message, digests=digests_of(message.changed))
         return message
 
@@ -154,8 +154,8 @@ class Assigner:
     async def _throttle(self) -> None:
         """Wait for a send slot, or until there is more than network updates to send.
 
-        A session has one slot at a time. A slot from before the last message is not used, because that message carried
-        the updates; the time spent waiting for it to pass counts towards the next.
+        A session holds one slot at a time. If the last message was sent ahead of its slot, wait for that slot to pass
+        before reserving another, and deduct the time spent from the next wait.
         """
         now = asyncio.get_running_loop().time
         started_at = now()

@@ -31,7 +31,7 @@ class ClockWatch:
         """How far this machine's system clock is from the cluster time."""
         self._certificates: dict[str, tuple[float, float]] = {}
         """The validity period of the certificate of each node's last session."""
-        self._excused_until: dict[str, float] = {}
+        self._grace_until: dict[str, float] = {}
 
     @property
     def live_managers(self) -> Collection[str]:
@@ -46,7 +46,7 @@ class ClockWatch:
     def opened(self, caller: Caller, time: float) -> None:
         """A node has opened a session; `time` is 0 if its agent is too old to send one."""
         self._certificates[caller.node_id] = (caller.issued_at, caller.expires_at)
-        self._excused_until.pop(caller.node_id, None)
+        self._grace_until.pop(caller.node_id, None)
         self.note_time(caller.node_id, time)
         if not time and caller.node_id in self._tracker.skews:  # an old agent would never clear it
             self._tracker.forget(caller.node_id)
@@ -63,7 +63,7 @@ class ClockWatch:
         self.ended(node_id)
         self._tracker.forget(node_id)
         self._certificates.pop(node_id, None)
-        self._excused_until.pop(node_id, None)
+        self._grace_until.pop(node_id, None)
 
     def evaluate(self, reference: float | None, managers: Mapping[str, float], *, own_offset: float) -> None:
         """Update the conditions, unless `reference` is None. `managers` has the offsets that Raft has reported."""
@@ -80,7 +80,7 @@ class ClockWatch:
         itself, it gets the same grace period as after an outage.
         """
         now = self._clock.now()
-        # This is all that is known about a node without a session under this leader.
+        # If the node has had no session with this leader, assume the shortest likely validity period.
         begins, ends = self._certificates.get(node_id, (now - DISRUPTIVE_SECONDS, now + DISRUPTIVE_SECONDS))
         if begins <= now <= ends and not begins <= now + self._own_skew <= ends:
             return True  # it is this machine that rejects the node's certificate
@@ -89,5 +89,5 @@ class ClockWatch:
             return True  # Raft uses the cluster time, and is still in contact with the machine
         if is_skewed or not begins <= now <= ends:
             monotonic = self._clock.monotonic()
-            return monotonic < self._excused_until.setdefault(node_id, monotonic + OUTAGE_RECONNECT_SECONDS)
+            return monotonic < self._grace_until.setdefault(node_id, monotonic + OUTAGE_RECONNECT_SECONDS)
         return False

@@ -93,7 +93,7 @@ class Dispatcher:
             store=store, clock=clock, heartbeat_period_seconds=lambda: self.nodes.period_seconds
         )
         self._rotation_notices = WakeQueue(self._notify, per_second=ROTATION_NOTICES_PER_SECOND)
-        self._by_node: dict[str, set[Callable[[WakeReason], None]]] = {}
+        self._assignment_listeners: dict[str, set[Callable[[WakeReason], None]]] = {}
         self._session_listeners: dict[str, set[Callable[[], None]]] = {}
         """By node: the callbacks that notify its sessions of a changed role or manager list."""
         self._must_notify_all = asyncio.Event()
@@ -154,7 +154,6 @@ class Dispatcher:
                     log.warning("the dispatcher fell behind the store; resyncing every session")
 
     def _route_event(self, event: Event, snapshot: Snapshot) -> None:
-        """Wake the sessions that an event concerns."""
         if isinstance(event.object, Task):
             if affects_assignments(event):
                 self._wake(event.object.node_id)
@@ -179,7 +178,7 @@ class Dispatcher:
                     self._wake(holder_id)
         elif isinstance(event.object, Node):
             self.images.recheck_holders()
-            if event.action != "update" and len(self._by_node) <= FEW_NODES:
+            if event.action != "update" and len(self._assignment_listeners) <= FEW_NODES:
                 self._wake_all(WakeReason.TASKS)  # a single node does not listen for image peers
             if event.action == "create":
                 self.nodes.admitted(event.object)
@@ -207,11 +206,11 @@ class Dispatcher:
         self.reports.recheck_format()
 
     def _wake(self, node_id: str, cause: WakeReason = WakeReason.TASKS) -> None:
-        for callback in self._by_node.get(node_id, ()):
+        for callback in self._assignment_listeners.get(node_id, ()):
             callback(cause)
 
     def _wake_all(self, cause: WakeReason) -> None:
-        for node_id in self._by_node:
+        for node_id in self._assignment_listeners:
             self._wake(node_id, cause)
 
     def _notify(self, node_id: str) -> None:
@@ -227,7 +226,7 @@ class Dispatcher:
 
     def listen(self, node_id: str, callback: Callable[[WakeReason], None]) -> Callable[[], None]:
         """Call `callback` whenever the node's assignments may have changed; return a function that unsubscribes."""
-        return _add_listener(self._by_node, node_id, callback)
+        return _add_listener(self._assignment_listeners, node_id, callback)
 
     def listen_to_session_updates(self, node_id: str, callback: Callable[[], None]) -> Callable[[], None]:
         """Call `callback` when the managers, the roots or the node's role change; return a function to unsubscribe."""
@@ -236,18 +235,18 @@ class Dispatcher:
     @property
     def assignment_interval_seconds(self) -> float:
         """The minimum interval between two assignment messages to the same node."""
-        sessions = len(self._by_node)
+        sessions = len(self._assignment_listeners)
         factor = self._pressure.factor(now=self._clock.monotonic(), sessions=sessions)
         return factor * sessions / ASSIGNMENTS_PER_SECOND_MAX
 
     @property
     def report_interval_seconds(self) -> float:
         """The minimum interval between the response to a report and the node's next report."""
-        return max(len(self._by_node) / REPORTS_PER_SECOND_MAX, self.assignment_interval_seconds)
+        return max(len(self._assignment_listeners) / REPORTS_PER_SECOND_MAX, self.assignment_interval_seconds)
 
     def count_placement_message(self) -> None:
         """Count a message that assigns new tasks to a node. Many of them lengthen the intervals above."""
-        self._pressure.count_message(now=self._clock.monotonic(), sessions=len(self._by_node))
+        self._pressure.count_message(now=self._clock.monotonic(), sessions=len(self._assignment_listeners))
 
     async def withdraw(self, node_id: str, session_id: str) -> None:
         """Take a node's tasks out of load balancing; return once other nodes have applied that, or on timeout.

@@ -120,7 +120,7 @@ class IdentityGuard:
                 if holder is not watched:
                     watched, counters = holder, (holder.heartbeats, holder.reports)
                 if (heard := (holder, holder.heartbeats, holder.reports)) != last_heard:
-                    # Under load, the holder's sessions may be too short for a refusal, but they do extend the wait.
+                    # Any activity extends the wait: under load, a live holder may reconnect too often to prove itself.
                     last_heard, deadline, is_overdue = heard, time() + timeout_seconds, False
                 has_answered = has_answered_since(holder, *counters)
                 verdict = self._decide(node_id, claim, has_answered=has_answered, is_overdue=is_overdue)
@@ -176,7 +176,6 @@ class IdentityGuard:
         return node_id in self._waiting
 
     def removed(self, node_id: str) -> None:
-        """The node was removed from the cluster."""
         self._holders.pop(node_id, None)
         self._duplicates.pop(node_id, None)
         self.wake(node_id)

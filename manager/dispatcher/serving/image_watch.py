@@ -65,7 +65,6 @@ class ImageWatch:
         self._holders_dirty = asyncio.Event()
 
     async def run(self) -> None:
-        """Run until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reassign_sources(), name="reassign-image-sources")
             group.create_task(self._reconcile_holders(), name="reconcile-image-holders")
@@ -222,11 +221,11 @@ def _sent_fields(need: ImageNeed, is_served: bool) -> tuple[object, ...]:
     return need.reference, need.why, need.is_confirmed, is_served
 
 
-def _message(key: str, need: ImageNeed, may_be_asked_for: bool) -> pb.AssignedImage:
+def _message(key: str, need: ImageNeed, is_served: bool) -> pb.AssignedImage:
     return pb.AssignedImage(
         id=key,
         reference=need.reference,
         why=need.why,
-        may_be_asked_for=may_be_asked_for,
+        may_be_asked_for=is_served,
         is_confirmed=need.is_confirmed,
     )

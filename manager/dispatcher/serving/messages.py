@@ -33,7 +33,7 @@ NETWORK_BYTES_PER_PART = 32 * 1024
 already encoded count as dependency data.
 """
 
-PACKED_FROM_BYTES = 512
+COMPRESS_BYTES_MIN = 512
 """Updates from this size on are compressed. That is done once, whereas they are copied, encrypted and buffered for each
 of up to thousands of nodes.
 """
@@ -111,7 +111,6 @@ ENCODERS: Final[Mapping[str, Callable[[str, Any], Message]]] = {
     "logins": _logins,
     "volume_job": _volume_job,
 }
-"""The encoder for each kind of dependency."""
 
 
 def assignments_messages(
@@ -140,7 +139,7 @@ def _encode_network_update(update: NetworkViewUpdate | MeshViewUpdate, *, may_pa
         assignment = pb.Assignment(mesh=to_message(update, networks_pb2.MeshViewUpdate))
     else:
         assignment = pb.Assignment(network=to_message(update, networks_pb2.NetworkViewUpdate))
-    if may_pack and len(plain := assignment.SerializeToString()) >= PACKED_FROM_BYTES:
+    if may_pack and len(plain := assignment.SerializeToString()) >= COMPRESS_BYTES_MIN:
         assignment = pb.Assignment(packed=zlib.compress(plain))
     return pb.AssignmentsMessage(assigned=[assignment]).SerializeToString()
 
@@ -192,7 +191,7 @@ def _parts(
             yield _continued(part)
             part = pb.SessionResponse()
         is_cached = may_pack and chunk.is_encoded
-        # Only the packed form is cached: no released agent takes network updates but cannot unpack them.
+        # Cache only the compressed form: every released agent that supports network updates can decompress them.
         if may_pack:
             update = chunk.encoded(_encode_network_update)
         else:
@@ -204,7 +203,7 @@ def _parts(
     for dependency in changed.needs:
         if dependency.kind not in agent.kinds:
             continue
-        encoded = ENCODERS[dependency.kind](dependency.id, dependency.held)
+        encoded = ENCODERS[dependency.kind](dependency.id, dependency.content)
         if size and size + encoded.ByteSize() > DEPENDENCY_BYTES_PER_PART:
             yield _continued(part)
             part, size = pb.SessionResponse(), 0

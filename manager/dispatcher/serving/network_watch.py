@@ -30,7 +30,7 @@ after the other.
 
 REPLAYED_SECONDS: Final = 30.0
 REPLAYED_COMMITS_MAX: Final = 1_000
-"""A new leader can send deltas to the nodes that its predecessor left this far behind."""
+"""How much history a new leader replays, so that nodes that are no further behind get only the changes."""
 
 URGENT_NODES_MAX = 125
 """At most this many nodes are notified immediately that a task is leaving, bypassing the interval between messages.
@@ -69,7 +69,7 @@ class NetworkWatch:
         self._leaving = WakeQueue(lambda node_id: wake(node_id, WakeReason.LEAVING), per_second=LEAVING_PER_SECOND)
         self._deferred = WakeQueue(lambda node_id: wake(node_id, WakeReason.DEFERRED), per_second=DEFERRED_PER_SECOND)
         self._timer: asyncio.TimerHandle | None = None
-        self._ends: dict[Hold, asyncio.Event] = {}
+        self._hold_ended: dict[Hold, asyncio.Event] = {}
         self._advanced = asyncio.Event()
 
     async def run(self) -> None:
@@ -87,7 +87,7 @@ class NetworkWatch:
         A recently decided stop is held for the rest of its time, because it is not known which nodes have seen it.
         """
         table = NetworkTable()
-        recent = _recent(history, snapshot, now=self._clock.now())
+        recent = _recent_commits(history, snapshot, now=self._clock.now())
         loading = table.replay([(commit.events, commit.snapshot) for commit in recent], snapshot)
         stops = [stop async for stop in in_batches(loading, at_once=OBJECTS_PER_YIELD) if stop is not None]
         table.topics.take_woken()  # the caller wakes all sessions
@@ -101,7 +101,6 @@ class NetworkWatch:
         self._notify_advanced()
 
     def follow(self, commit: Commit) -> None:
-        """Apply the next commit."""
         stops = self.table.follow(commit.events, commit.snapshot)
         for node_id in sorted(self.table.topics.take_woken()):
             self._wake(node_id, WakeReason.NETWORKS)
@@ -120,9 +119,9 @@ class NetworkWatch:
             await self._advanced.wait()
         contributions = filter(None, (of_task(snapshot, task.id) for task in tasks))
         scopes = {(c.topics, c.service_id) for c in contributions}
-        hold = self._hold((), set().union(*(self.table.callers(*scope) for scope in scopes)))
+        hold = self._create_hold((), set().union(*(self.table.callers(*scope) for scope in scopes)))
         if hold is not None:
-            ended = self._ends[hold] = asyncio.Event()
+            ended = self._hold_ended[hold] = asyncio.Event()
             await ended.wait()
 
     def release(self, ended: Iterable[Hold]) -> None:
@@ -130,8 +129,8 @@ class NetworkWatch:
         for hold in ended:
             for node_id, _ in hold.tasks:
                 self._wake(node_id, WakeReason.RELEASE)
-            if hold in self._ends:
-                self._ends.pop(hold).set()
+            if hold in self._hold_ended:
+                self._hold_ended.pop(hold).set()
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:
@@ -146,10 +145,12 @@ class NetworkWatch:
         for stop in stops:
             by_scope.setdefault((stop.topics, stop.task.service_id), []).append((stop.task.node_id, stop.task.id))
         for scope, tasks in by_scope.items():
-            self._hold(tasks, self.table.callers(*scope), age_seconds=age_seconds)
+            self._create_hold(tasks, self.table.callers(*scope), age_seconds=age_seconds)
 
-    def _hold(self, tasks: Iterable[tuple[str, str]], callers: set[str], *, age_seconds: float = 0.0) -> Hold | None:
-        """`age_seconds`: how long ago the stop was decided."""
+    def _create_hold(
+        self, tasks: Iterable[tuple[str, str]], callers: set[str], *, age_seconds: float = 0.0
+    ) -> Hold | None:
+        """Delay the tasks' stop until `callers` have confirmed it. The stop was decided `age_seconds` ago."""
         callers = self.releases.connected(callers)
         is_urgent = len(callers) <= URGENT_NODES_MAX
         seconds = RELEASE_SECONDS + (0.0 if is_urgent else self._leaving.seconds_max(callers)) - age_seconds
@@ -174,7 +175,7 @@ class NetworkWatch:
         self._set_timer()
 
 
-def _recent(history: Iterable[Commit], snapshot: Snapshot, *, now: float) -> list[Commit]:
+def _recent_commits(history: Iterable[Commit], snapshot: Snapshot, *, now: float) -> list[Commit]:
     """Return the recent commits up to `snapshot`, beginning with the last one that is not recent."""
     commits = [commit for commit in history if commit.version <= snapshot.version][-REPLAYED_COMMITS_MAX:]
     old = [index for index, commit in enumerate(commits) if commit.applied_at < now - REPLAYED_SECONDS]

@@ -136,8 +136,8 @@ class NodeWatch:
                 self._liveness.pause(node.id, now=self._now())
         async with asyncio.TaskGroup() as group:
             if self._after_outage:
-                group.create_task(self._probe_nodes(unheard), name="call-nodes-back")
-            # Concurrently, because the event loop may also stall during that write.
+                group.create_task(self._probe_nodes(unheard), name="probe-nodes")
+            # These run alongside timeout detection, which must also notice a stall during their writes.
             group.create_task(self._states.run(), name="node-state-writer")
             group.create_task(self.node_writer.run(), name="node-writer")
             group.create_task(self.identities.run(), name="identity-guard")
@@ -148,10 +148,10 @@ class NodeWatch:
         await self._may_open.wait()
 
     async def _probe_nodes(self, node_ids: list[str]) -> None:
-        def unheard(node: Node) -> Node:
+        def as_unknown(node: Node) -> Node:
             return self._in_state(node, NodeState.UNKNOWN, "no heartbeat since the managers recovered")
 
-        await mark_unknown(node_ids, store=self._store, writer=self._writer, unheard=unheard)
+        await mark_unknown(node_ids, store=self._store, writer=self._writer, as_unknown=as_unknown)
         self._may_open.set()
         await probe_until_connected(node_ids, store=self._store)
 
@@ -208,7 +208,7 @@ class NodeWatch:
         self._liveness.forget(node_id)
         self.end(node_id)
         if self.identities.release(node_id):
-            # The machine that waits for the session is this node, rebooted or moved.
+            # Another machine is waiting for the session: this node after a reboot or a move. Give it time to connect.
             self._liveness.expect([node_id], now=self._now())
         elif self.clocks.may_be_locked_out(node_id):
             log.warning(

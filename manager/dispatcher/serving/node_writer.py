@@ -86,7 +86,6 @@ class NodeWriter:
         self.mark_dirty(node_id)
 
     def mark_dirty(self, node_id: str) -> None:
-        """Mark the node to be compared with its stored record."""
         self._dirty[node_id] = None
         self._is_due.set()
 
@@ -107,7 +106,6 @@ class NodeWriter:
                 self.mark_dirty(node_id)
 
     async def run(self) -> None:
-        """Write until cancelled."""
         while True:
             await self._is_due.wait()
             self._is_due.clear()

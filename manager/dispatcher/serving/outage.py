@@ -31,12 +31,12 @@ DISCARD_PORT = 9
 
 
 async def mark_unknown(
-    node_ids: Collection[str], *, store: Store, writer: Writer, unheard: Callable[[Node], Node]
+    node_ids: Collection[str], *, store: Store, writer: Writer, as_unknown: Callable[[Node], Node]
 ) -> None:
-    """Replace each of the given nodes that is READY with the record that `unheard` returns for it."""
+    """Replace each of the given nodes that is READY with the record that `as_unknown` returns for it."""
     while ready := _in_state(NodeState.READY, node_ids, store):
         try:
-            await writer.write_batch([Update(unheard(node)) for node in ready])
+            await writer.write_batch([Update(as_unknown(node)) for node in ready])
         except (NotLeader, Unavailable) as error:
             log.warning("failed to mark nodes as unknown; retrying", nodes=len(ready), reason=error.message)
             await asyncio.sleep(RETRY_SECONDS)

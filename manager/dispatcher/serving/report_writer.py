@@ -69,7 +69,6 @@ class ReportWriter:
             self._has_work.set()
 
     async def run(self) -> None:
-        """Write until cancelled."""
         while True:
             await self._has_work.wait()
             batch = self._in_flight = self._next_batch()

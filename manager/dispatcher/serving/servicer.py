@@ -155,7 +155,6 @@ class _PendingSession:
         return Session(self._dispatcher, self._caller, self._holder, self._end, request)
 
     def disconnected(self) -> None:
-        """Record that the stream has ended."""
         if self._holder is not None:
             self._holder.is_connected = False
             self._dispatcher.nodes.identities.wake(self._caller.node_id)

@@ -25,7 +25,6 @@ from pyswarm.proto.model.states import NodeState
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
-"""Pause after a failed write."""
 
 BATCH_SIZE = 200
 
@@ -54,7 +53,6 @@ class StateWriter:
         self._pending.pop(node_id, None)
 
     async def run(self) -> None:
-        """Write until cancelled."""
         while True:
             await self._is_due.wait()
             self._is_due.clear()

@@ -23,7 +23,7 @@ class TrustSync:
     def __init__(self, *, writer: Writer, clock: Clock) -> None:
         self._writer = writer
         self._clock = clock
-        self._turns = RenewalSlots()
+        self._renewal_slots = RenewalSlots()
 
     async def sync(self, node_id: str, role: Role, request: pb.SyncTrustRequest) -> pb.SyncTrustResponse:
         """`role` is the role in the sender's certificate. Raises NotFound, and any error of the write."""
@@ -43,7 +43,7 @@ class TrustSync:
         expected = expected_trust_report(root_ca)
         only_adds_root = len(root_ca.trusted_pems) > 1 and report.bundle_digest != expected.bundle_digest
         if role is not Role.MANAGER and report != expected and not only_adds_root:
-            response.wait_seconds = self._turns.wait_seconds(
+            response.wait_seconds = self._renewal_slots.wait_seconds(
                 node_id, now=self._clock.monotonic(), at_least_seconds=head_start_seconds(snapshot)
             )
         return response

@@ -104,7 +104,7 @@ async def test_the_root_certificate_is_not_renewed_as_a_node(cluster: Cluster):
 async def test_an_expired_administrator_certificate_is_not_renewed(cluster: Cluster):
     key, csr = make_csr()
     ca = cluster.manager.ca
-    profile = node_profile(NodeIdentity("m2", Role.MANAGER, "ours"), expiry_seconds=DAY, serves=False)
+    profile = node_profile(NodeIdentity("m2", Role.MANAGER, "ours"), expiry_seconds=DAY, is_server=False)
     certificate = sign_locally(ca.root, csr, profile, now=ca.now - 2 * DAY, serial=x509.random_serial_number())
     shown = Certificates(ca.root.certificate_pem.encode(), certificate_to_pem(certificate).encode(), key.encode())
     with pytest.raises(PermissionDenied, match="an administrator's"):

@@ -232,7 +232,7 @@ def test_a_node_is_sent_the_volumes_that_hold_service_data():
     homes = [VolumeHome(f"{name}.{slot}", node_id=node, volumes=volumes) for name, slot, node in HOMES]
     before = Snapshot.of(service, a_node("n1"), *homes, version=1)
     sent = assignments_of(before, "n1")
-    assert {id: need.held for (_, id), need in sent.needs.items()} == {"data": "db", "of-2": "db"}
+    assert {id: need.content for (_, id), need in sent.needs.items()} == {"data": "db", "of-2": "db"}
     after = before.with_changes([Delete("service", "db")], version=2)
     assert difference(sent, assignments_of(after, "n1")).remove_needs == (("volume", "data"), ("volume", "of-2"))
 

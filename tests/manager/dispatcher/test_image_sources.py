@@ -77,7 +77,7 @@ class Leader:
     def sent_to(self, node: str, *objects: Object) -> list[pb.AssignedImage]:
         seen = Snapshot.of(self.cluster, *self._always, *objects)
         needs, _ = self.watch.next_update(self.listeners[node], seen, assignments_of(seen, node).tasks.values())
-        return [pb.AssignedImage.FromString(need.held) for need in needs if isinstance(need.held, bytes)]
+        return [pb.AssignedImage.FromString(need.content) for need in needs if isinstance(need.content, bytes)]
 
 
 def test_many_tasks_cost_one_ticket_and_those_that_run_none() -> None:

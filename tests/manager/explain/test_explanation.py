@@ -49,7 +49,7 @@ def test_remedies_are_commands_that_help():
     assert "`pyswarm node update --label-add zone=a n1`" in advice
     assert "`pyswarm node update --availability active paused`" in advice
     assert "Bring node down back" in advice
-    assert "Free what is missing on small" in advice
+    assert "Free up resources on small" in advice
 
 
 def test_the_groups_agree_with_what_the_scheduler_decides():
@@ -220,7 +220,7 @@ def test_pending_moves_and_their_budget_are_reported():
     world.round()
     service = explain(world.snapshot, "web", [])
     (move_fact,) = [fact for fact in service.facts if "to be moved" in fact]
-    assert move_fact.startswith("2 tasks are to be moved, the new one first; at most 1 slots may be disturbed at once")
+    assert move_fact.startswith("2 tasks are to be moved, the new one first; at most 1 slots may be disrupted at once")
     assert any(
         fact.startswith("drained: tasks may stay until 1970-") for fact in explain(world.snapshot, "n1", []).facts
     )
@@ -251,7 +251,7 @@ def test_a_remedy_that_was_just_applied_is_not_suggested():
     explanation = explain(snapshot, "t1", [])
     advice = " ".join(explanation.remedies)
     assert "disk==ssd" not in advice
-    assert "Free what is missing on n1" in advice
+    assert "Free up resources on n1" in advice
 
 
 def test_a_slot_that_was_given_up_is_reported_with_how_to_start_again():

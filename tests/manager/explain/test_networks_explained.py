@@ -44,7 +44,7 @@ def test_a_full_network_is_reported_with_its_address_holders_and_remedies():
         "network create --subnet" in explanation.remedies[0],
         "`pyswarm node rm n2`" in explanation.remedies[1],
     ] == [True, True]
-    assert "may come here, but no address is left" in why(world, "n1").facts[-1]
+    assert "could run here, but no address is left" in why(world, "n1").facts[-1]
 
 
 def test_nodes_that_do_not_support_a_network_are_reported_with_remedies():

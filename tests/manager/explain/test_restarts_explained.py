@@ -57,7 +57,7 @@ def test_a_step_that_has_succeeded_is_not_described_as_broken(policy: RestartPol
     world.end(*world.running("migrate"))
     world.settle()
     (remedy,) = explain(world.snapshot, "migrate", []).remedies
-    assert remedy.startswith("Nothing, if it is meant to run once.")
+    assert remedy.startswith("If it should run more than once, ")
 
 
 def test_a_task_that_was_lost_with_its_node_and_is_not_restarted_is_explained():

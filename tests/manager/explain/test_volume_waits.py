@@ -10,7 +10,7 @@ from pyswarm.proto.model.spec import ContainerSpec, Mount
 from pyswarm.proto.model.states import Availability, MountType
 
 WITHOUT = (
-    "If it can do without the data that is there, it starts elsewhere with empty volumes: "
+    "If that data is not needed, start the task elsewhere with empty volumes: "
     "`pyswarm service update --volume-policy empty db`."
 )
 

@@ -180,7 +180,7 @@ def held(world: World, service: str) -> set[str]:
     found: set[str] = set()
     for task in world.running(service):
         needs = assignments_of(world.snapshot, task.node_id).needs.values()
-        secrets = [need.held for need in needs if isinstance(need.held, Secret)]
+        secrets = [need.content for need in needs if isinstance(need.content, Secret)]
         assigned = assignments_of(world.snapshot, task.node_id).tasks[task.id]
         names = {r.secret_name for r in assigned.revision.task_template.container_spec.secrets}
         assert names <= {secret.spec.name for secret in secrets}
