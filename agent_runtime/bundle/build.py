@@ -287,7 +287,8 @@ def source_directory(container_id: str, mount: types.Mount, host: HostInfo, task
         return volume_directory(container_id, mount, host)
     if not task_directory:
         raise InvalidArgument(
-            f"the task volume on {mount.target} needs a task", remedy="Use a volume or a tmpfs, or create a service."
+            f"cannot mount a task volume on {mount.target}: only a service's containers can use this mount type",
+            remedy="Use a volume or a tmpfs, or create a service.",
         )
     return task_volume_path(task_directory, mount.source)
 

@@ -189,7 +189,10 @@ def _tar_chunks(root: int, request: pb.FileRequest) -> Iterator[bytes]:
     item = _open(root, request.path, follow=request.follow)
     try:
         if os.fstat(item).st_dev in kernel_devices:
-            raise FailedPrecondition(f"{request.path} is on a kernel file system", remedy="Read it with `exec`.")
+            raise FailedPrecondition(
+                f"cannot copy {request.path}: it is on a kernel file system such as /proc",
+                remedy="Read it with `exec`.",
+            )
         yield from pack(item, os.path.basename(request.path.rstrip("/")) or ".", empty=kernel_devices)
     finally:
         os.close(item)

@@ -38,7 +38,7 @@ def _read(variable: pb.SecretVariable) -> str:
     except OSError as error:
         raise FailedPrecondition(
             f"failed to read the secret of the environment variable {variable.name}: {error.strerror}",
-            remedy="Secrets are lost when their node reboots. A new task gets them again.",
+            remedy="A node keeps secrets only until it reboots. Replace the task: `pyswarm service update --force`.",
         ) from error
     check_variable_value(variable.name, value, source="its secret")
     return value.decode(errors="surrogateescape")

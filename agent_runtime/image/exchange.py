@@ -33,7 +33,7 @@ _SIZE_FACTOR_MAX = 16
 The peer may send a plain or lightly compressed tar even though the manifest's blob is compressed with xz.
 """
 _TRY_ANOTHER_SOURCE = "Nothing was stored. Try another node or the registry."
-_NO_RECIPE = "an earlier version unpacked it without the tar-split metadata needed to reassemble it"
+_NO_RECIPE = "an earlier version unpacked it without keeping the data needed to recreate its original archive"
 
 
 class Exchange:

@@ -60,7 +60,8 @@ def _local_data(local: Volumes, volume: pb.JobVolume) -> Path | None:
     name, origin = volume.name, local.origin_of(volume.name)
     if origin.driver == CLUSTER or is_plugin_installed(CLUSTER):
         raise FailedPrecondition(
-            f"volume {name} may belong to this node's volume plugin `cluster`, which has the built-in driver's name",
+            f"cannot create cluster volume {name}: a volume plugin on this node is also named `cluster`, like the "
+            "built-in driver, and may already hold the volume's data",
             remedy="Give the plugin's socket another name, and use that name as the driver of its volumes.",
         )
     if origin.is_mounted:

@@ -106,7 +106,7 @@ class VolumeDirectory:
             return VolumeRecord()
         except msgspec.DecodeError as error:
             raise FailedPrecondition(
-                f"the record of {self.path} is damaged: {error}",
+                f"the cluster volume metadata of {self.path} is damaged: {error}",
                 remedy=f"Delete it with `setfattr -x {_RECORD_XATTR} {self.path}`, then run `pyswarm volume restore`.",
             ) from error
 

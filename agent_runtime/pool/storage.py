@@ -125,7 +125,7 @@ class PoolFile:
         if self._growable_bytes() < INITIAL_BYTES:
             raise ResourceExhausted(
                 f"not enough disk space in {self._image.parent} for the volume pool: it needs "
-                f"{human.size(INITIAL_BYTES)}, and leaves 10% of the disk free",
+                f"{human.size(INITIAL_BYTES)}, and 10% of the disk must stay free",
                 remedy=DISK_FULL_REMEDY,
             )
         temporary.touch(mode=0o600)

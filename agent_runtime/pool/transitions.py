@@ -98,6 +98,7 @@ def _make_writable(copy: Path, limit_bytes: int) -> None:
 
 def _outdated(record: VolumeRecord, volume: pb.JobVolume) -> FailedPrecondition:
     return FailedPrecondition(
+        "cannot tell which copy has the current data: "
         f"the managers' record of volume {volume.name} (epoch {volume.pool.epoch}) does not match this node's "
         f"(epoch {record.epoch}, active copy {record.active_copy_id or 'none'})",
         remedy=f"Choose a copy from `pyswarm volume history {volume.name}`, and run `pyswarm volume restore`.",

@@ -137,7 +137,8 @@ class VolumeFreezer:
                     entry.freeze_marker.touch()
                 except OSError as error:
                     raise FailedPrecondition(
-                        f"failed to record the freeze of container {entry.record.id}: {error.strerror}",
+                        f"cannot pause container {entry.record.id} for a consistent snapshot or backup of its "
+                        f"volumes: failed to write {entry.freeze_marker}: {error.strerror}",
                         remedy=f"Free disk space, or repair the disk: `df -h {entry.directory}`.",
                     ) from error
                 paused[entry] = _PauseState(entry.unpause_count, is_ours=True)

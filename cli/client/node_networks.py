@@ -72,7 +72,8 @@ async def until_link(container: LiveContainer, address: str, *, is_there: bool) 
     except TimeoutError as error:
         state = "does not have" if is_there else "still has"
         raise OutcomeUnknown(
-            f"the change is stored, but after {LINK_TIMEOUT_SECONDS:g} seconds {container.name} {state} {address}",
+            f"the network change is stored, but after {LINK_TIMEOUT_SECONDS:g} seconds container {container.name} "
+            f"{state} {address}",
             remedy="The change is applied once this node receives it. Check that its worker is running: "
             "`pyswarm info`.",
         ) from error

@@ -79,7 +79,7 @@ def top(ctx: click.Context, no_stream: bool, format_: str, sort: str | None, arg
     if no_stream or format_ or sort:
         raise InvalidArgument(
             "--no-stream, --format and --sort do not apply to a container's processes",
-            remedy="Remove these options, or the container to see the cluster's busiest tasks.",
+            remedy="Remove these options, or leave out the container's name to see the cluster's busiest tasks.",
         )
     from pyswarm.cli.commands.containers.stats import top as container_top
 

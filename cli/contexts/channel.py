@@ -188,7 +188,7 @@ def _reconnecting_after_rotation() -> Iterator[None]:
     except PermissionDenied as error:
         if error.reason != Reason.ROOT_RETIRED:
             raise
-        raise Unreachable("the connection ended because the cluster's root was rotated", remedy="Try again.") from error
+        raise Unreachable("disconnected because the cluster's root CA was rotated", remedy="Try again.") from error
 
 
 @asynccontextmanager

@@ -130,7 +130,7 @@ class _Changes:
         try:
             async for _ in self._stream:
                 self._changed.set()
-            self._error = Unavailable("the manager ended the watch")
+            self._error = Unavailable("the manager stopped sending progress updates")
         except SwarmError as error:
             self._error = error
         self._changed.set()

@@ -68,7 +68,7 @@ async def wait_until(
                         timeout.reschedule(now() + POLL_SECONDS)
                     await asyncio.sleep(CHECK_GAP_SECONDS)
                 else:
-                    raise Unavailable("the manager ended the watch")
+                    raise Unavailable("the manager stopped sending progress updates")
         except TimeoutError:
             if not timeout.expired():
                 raise

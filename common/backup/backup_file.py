@@ -131,7 +131,7 @@ class BackupReader:
         while not (frame := self._read_frame()).startswith(_END):
             yield frame[1:]
         if frame[1:] != (self._number - 1).to_bytes(8, "big"):
-            raise BackupUnreadable(f"{self._path}: its end frame has the wrong chunk count")
+            raise BackupUnreadable(f"{self._path} is damaged: its end frame has the wrong chunk count")
 
     def __enter__(self) -> "BackupReader":
         return self

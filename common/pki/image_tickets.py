@@ -55,14 +55,15 @@ def check_ticket(
         key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), ticket_key)
         candidates.insert(0, (key, ticket.ticket_key_signature))
     if not any(_is_signed(ticket, key, signature) for key, signature in candidates):
-        raise PermissionDenied("the ticket is not from this cluster's managers", remedy=remedy)
+        raise PermissionDenied("the image download ticket is not from this cluster's managers", remedy=remedy)
     if ticket.node_id != node_id:
-        raise PermissionDenied("the ticket is for another node", remedy=remedy)
+        raise PermissionDenied("the image download ticket is for another node", remedy=remedy)
     if ticket.digest != digest:
-        raise PermissionDenied("the ticket is for another image", remedy=remedy)
+        raise PermissionDenied("the image download ticket is for another image", remedy=remedy)
     if not -CLOCK_SKEW_SECONDS <= ticket.until - now <= VALIDITY_SECONDS + CLOCK_SKEW_SECONDS:
         raise PermissionDenied(
-            "the ticket has expired or is not valid yet", remedy="Compare the clocks of this node and the managers."
+            "the image download ticket has expired or is not valid yet",
+            remedy="Compare the clocks of this node and the managers.",
         )
 
 

@@ -118,12 +118,12 @@ def explain_failure(repository: Repository, command: str, status: int | None, li
         )
     if repository.url.startswith("azure:") and first_match(_NO_BACKEND):
         return FailedPrecondition(
-            "restic on this node was built without Azure Blob Storage, as Debian's packages are from 0.16 on",
+            "restic on this node was built without Azure Blob Storage support, like Debian's restic 0.16 and later",
             remedy=OFFICIAL_RESTIC_REMEDY,
         )
     if first_match(_WRONG_PASSWORD):
         return WrongPassword(
-            f"the key does not open the repository {location}",
+            f"the encryption key does not open the repository {location}",
             remedy="Use the key file with which this target was first created, or choose another URL for a new key.",
         )
     if detail := first_match(_LOCKED):

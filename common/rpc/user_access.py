@@ -18,7 +18,7 @@ def valid_user(user: User | None, *, key_id: str, now: float) -> User:
     """Return the user if it exists, has this key and has not expired. Raises PermissionDenied."""
     if user is None:
         raise PermissionDenied(
-            "the user of this key was removed from the cluster",
+            "the user that these credentials belong to was removed from the cluster",
             remedy="Ask an admin to create a user for you (`pyswarm user create`), and create a new context.",
         )
     if not user.has_key(key_id):

@@ -31,7 +31,7 @@ def check_keeps_newer_fields(stored: ServiceSpec, updated: ServiceSpec) -> None:
         raise FailedPrecondition(
             f"this update would remove settings of service {stored.name} that the client may not know: "
             f"{', '.join(_newer_fields(stored))}",
-            remedy="Upgrade the client. To remove them from a program, set `removes_newer_fields` in the request.",
+            remedy="Upgrade the client. To remove them on purpose, set `removes_newer_fields` in the API request.",
         )
 
 

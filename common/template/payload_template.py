@@ -30,7 +30,10 @@ def render_payload(content: bytes, values: Mapping[str, str], *, env: Lookup, se
         raise
     except InvalidArgument:
         # The original error message could contain a secret's content.
-        raise InvalidArgument("template: failed to render it for this task", remedy=_REMEDY) from None
+        raise InvalidArgument(
+            "template: failed to render it for this task; the cause is hidden, as it may reveal a secret",
+            remedy=_REMEDY,
+        ) from None
 
 
 def template_problems(content: bytes) -> Iterator[Problem]:

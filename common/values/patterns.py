@@ -22,7 +22,7 @@ SLOW_PATTERN_REMEDY: Final = (
 def checked_pattern(pattern: str) -> str:
     """Return a pattern for `name_matches`. Raises InvalidArgument if it is invalid, or may be slow."""
     if may_be_slow(pattern):
-        raise InvalidArgument(f"the pattern {pattern!r} may take too long", remedy=SLOW_PATTERN_REMEDY)
+        raise InvalidArgument(f"the pattern {pattern!r} may take too long to match", remedy=SLOW_PATTERN_REMEDY)
     try:
         re.compile(pattern)
     except (re.error, OverflowError) as error:

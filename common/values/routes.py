@@ -67,7 +67,7 @@ def parse_host(text: str) -> str:
         host = host.lower() if host.isascii() else _to_punycode(host)
     if len(host) > HOST_CHARACTERS_MAX:
         raise InvalidArgument(
-            f"the host is too long: {len(host)} characters", remedy=f"Use at most {HOST_CHARACTERS_MAX}."
+            f"invalid route: the host is too long: {len(host)} characters", remedy=f"Use at most {HOST_CHARACTERS_MAX}."
         )
     labels = host.removeprefix("*.").split(".")
     if labels[-1].isdecimal() or host.startswith("["):
@@ -106,7 +106,7 @@ def parse_path(text: str, *, is_exact: bool = False) -> str:
     """Return a path as routes store it. A prefix has no trailing slash; in an exact path the slash is significant."""
     if len(text) > PATH_CHARACTERS_MAX:
         raise InvalidArgument(
-            f"the path is too long: {len(text)} characters", remedy=f"Use at most {PATH_CHARACTERS_MAX}."
+            f"invalid route: the path is too long: {len(text)} characters", remedy=f"Use at most {PATH_CHARACTERS_MAX}."
         )
     prefix = text.removesuffix("/")
     first, *segments = prefix.split("/")

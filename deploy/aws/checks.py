@@ -82,7 +82,8 @@ def check_image_exists(api: AwsApi, parameter: str) -> None:
         if error.kind != "ParameterNotFound":
             raise
         raise DeployError(
-            f"{api.region} has no image under {parameter}", remedy="Choose another --region or --system."
+            f"{api.region} has no image under {parameter}, the SSM parameter that names the machine image",
+            remedy="Choose another --region or --system.",
         ) from error
 
 

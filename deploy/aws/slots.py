@@ -24,7 +24,7 @@ def with_stable_port_slots(
     for slot, text in placed.items():
         if not can_replace and text and current.get(slot, "") not in ("", text):
             raise DeployError(
-                f"{text} cannot take the place of {current[slot]} while the stack is in a failed state",
+                f"port {text} cannot take the place of {current[slot]} while the stack is in a failed state in AWS",
                 remedy="Run `up` with the previous --publish ports until it succeeds, and then change them.",
             )
     return {**desired, **placed}

@@ -27,7 +27,7 @@ class BootFiles:
         except (msgspec.DecodeError, UnicodeError) as error:
             raise FailedPrecondition(
                 f"{self._state} is damaged: {error}",
-                remedy="Delete it. A node stays in its cluster; any other machine joins.",
+                remedy="Delete it. If this machine is already a node, it stays in its cluster; otherwise it joins.",
             ) from error
 
     def write(self, state: BootState) -> None:

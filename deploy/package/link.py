@@ -47,7 +47,8 @@ def _check(venv: Path) -> None:
         raise FailedPrecondition("installing a node needs root", remedy="Run the command again with sudo.")
     if (HOME / "share").exists():
         raise FailedPrecondition(
-            f"a package of pyswarm is installed in {HOME}", remedy="Upgrade the node with a package of the same kind."
+            f"a package of pyswarm is installed in {HOME}, so this virtual environment cannot be installed as the node",
+            remedy="Upgrade the node the way it was installed: with a newer .deb, or with a newer tarball.",
         )
     if sys.prefix == sys.base_prefix or not (venv / "bin/pyswarmd").exists():
         raise FailedPrecondition(

@@ -51,7 +51,9 @@ class Rendezvous(Generic[T]):
                     await self._changed.wait()
         except TimeoutError:
             remedy = "A proxy in front of the Docker API must send all of a client's connections to the same node."
-            raise NotFound(f"the client has not opened its {self._what} {key[:80]!r}", remedy=remedy) from None
+            raise NotFound(
+                f"timed out: the BuildKit client has not opened its {self._what} {key[:80]!r}", remedy=remedy
+            ) from None
         return self.entries[key]
 
 

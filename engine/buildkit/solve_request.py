@@ -224,7 +224,8 @@ def _image_of(name: str, address: str, inputs: Mapping[str, buildkit.Definition]
     identifier = _single_source(inputs.get(address.removeprefix("input:"), buildkit.Definition()))
     if identifier == _NO_IMAGE:
         raise InvalidArgument(
-            f"the context {name} is a target that produces no image", remedy="Add an output of type image to it."
+            f"the build context {name} is a target that produces no image",
+            remedy="Add an output of type image to that target in the bake file.",
         )
     if not identifier.startswith(IMAGE):
         message = f"build context {name} is LLB (BuildKit's low-level build graph), which pyswarm cannot run"

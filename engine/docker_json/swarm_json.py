@@ -155,7 +155,9 @@ def check_no_rotation(body: RecordingObject, stored: ClusterSpec) -> None:
     """Raise InvalidArgument if a `ForceNewCluster` request changes `ForceRotate`. Resending its value is allowed."""
     ca_config = body.inner("Spec").inner("CAConfig")
     if ca_config.integer("ForceRotate") not in (0, int(stored.without_effect.get(FORCE_ROTATE, 0))):
-        raise InvalidArgument(f"{ca_config.path_of('ForceRotate')} has changed, but the root CA was not rotated")
+        raise InvalidArgument(
+            f"{ca_config.path_of('ForceRotate')} has changed, but the root CA was not rotated by ForceNewCluster"
+        )
 
 
 def ignored_in_recovery(body: RecordingObject, stored: ClusterSpec) -> list[str]:

@@ -108,5 +108,5 @@ async def _wait_results(
             if event.action == "destroy" or (event.action == "die" and condition != "removed"):
                 break
         else:
-            raise Unavailable("the runtime stopped while waiting for the container", remedy="Wait again.")
+            raise Unavailable("the runtime stopped while waiting for the container", remedy="Run the command again.")
     yield local_pb2.WaitResult(has_ended=True, exit_code=exit_code)

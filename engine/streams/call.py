@@ -30,7 +30,9 @@ class ProcessCall:
                     return first
         except TimeoutError as error:
             self.close()
-            raise Unavailable("the runtime did not answer in time", remedy="It may be overloaded.") from error
+            raise Unavailable(
+                "the runtime did not answer in time", remedy="The node may be overloaded. Check its load and try again."
+            ) from error
         except BaseException:
             self.close()
             raise

@@ -89,7 +89,10 @@ async def _authenticate(root: Node, watch: _Watch) -> UserSpec:
             response = await anext(watch, None)
     # Without a user in the response, the manager has ignored the metadata and would serve this client as root.
     if response is None or not response.HasField("user"):
-        raise Unavailable("this node's manager did not identify the user", remedy="Try again, or use another manager.")
+        raise Unavailable(
+            "cannot check your permissions: this node's manager did not identify the user",
+            remedy="Try again, or use another manager.",
+        )
     return from_message(response.user, User).spec
 
 

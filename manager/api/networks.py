@@ -207,7 +207,7 @@ def _connect_standalone(
     if node is None or not (is_standalone_id(id) and id.isascii() and id.isalnum()):
         raise InvalidArgument(
             "a standalone container must be connected by its node, using its full id",
-            remedy="Run `pyswarm network connect` there.",
+            remedy="Run `pyswarm network connect` on the node that has the container.",
         )
     raise_if_any("container", alias_problems([request.name]))
     requested = Attachment(

@@ -106,7 +106,10 @@ class RaftMembershipServicer(PingServicer):
             raise PermissionDenied(f"node {caller.node_id} asked to remove node {node_id} from the managers")
         if node_id == self._consensus.self_member.node_id:
             await self._consensus.transfer_leadership()
-            raise FailedPrecondition("leadership was handed over first", remedy="Retry the request on the new leader.")
+            raise FailedPrecondition(
+                "the leader cannot remove itself, so leadership was handed over first",
+                remedy="Retry the request on the new leader.",
+            )
         # Record the desired role first. If this leader fails midway, or the caller times out while another manager is
         # being added, the role manager still completes the removal (leader/roles.py).
         await self._writer.update(lambda snapshot: _request_demotion(snapshot, node_id))
@@ -134,8 +137,8 @@ def _check_may_join(snapshot: Snapshot, member: Member, max_format: int) -> Plan
     formats.check_readable(snapshot, max_format)
     if node.spec.role is Role.WORKER:
         raise FailedPrecondition(
-            f"the desired role of node {node.id} is worker",
-            remedy="To make it a manager: `pyswarm node promote` on another one.",
+            f"cannot join the managers: the desired role of node {node.id} is worker",
+            remedy="To make it a manager: `pyswarm node promote` on an existing manager.",
         )
     return Plan()
 

@@ -116,7 +116,9 @@ def check_renewable(snapshot: Snapshot, certificate: x509.Certificate) -> NodeId
     node = certified_node(snapshot, identity.node_id)
     if not _has_server_auth(certificate):
         # An administrator certificate also names a manager, and is valid for one day only.
-        raise PermissionDenied("the certificate is an administrator's, which is not renewed")
+        raise PermissionDenied(
+            "the certificate is an administrator's, which is not renewed: only node certificates are"
+        )
     if certificate.not_valid_before_utc.timestamp() < valid_since(node, identity.role):
         raise PermissionDenied(f"node {node.id} has since been issued a newer certificate", remedy=REJOIN_REMEDY)
     return identity

@@ -89,7 +89,10 @@ class Admission:
         config = self._config
         remotes = [a for a in dict.fromkeys([config.join_remote, *config.managers]) if a and a != config.api_addr]
         if not remotes:
-            raise Unavailable("no manager to join is known", remedy="Leave the cluster and join it again.")
+            raise Unavailable(
+                "this node cannot become a manager: no manager to join is known",
+                remedy="Leave the cluster and join it again.",
+            )
         for attempt in itertools.count():
             remote = remotes[attempt % len(remotes)]
             try:

@@ -61,7 +61,7 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     index = version + REVISION_BUMP
     cluster = store.view.cluster
     if cluster is None:
-        raise BackupUnreadable(f"{options['file']} holds no cluster")
+        raise BackupUnreadable(f"the backup {options['file']} holds no cluster state to restore")
     node_id = entropy.new_id()
     address = str(options["advertise_addr"])
     member = Member(

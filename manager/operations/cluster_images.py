@@ -94,10 +94,13 @@ def check_all_nodes_support(snapshot: Snapshot, architecture: str, older: Collec
             continue
         node_arch = node.description.platform.architecture
         if node.id in older:
-            raise FailedPrecondition(f"{node.description.hostname} runs an older version", remedy="Upgrade it.")
+            raise FailedPrecondition(
+                f"{node.description.hostname} runs an older version, which cannot fetch images from other nodes",
+                remedy="Upgrade pyswarm on that node.",
+            )
         if node_arch and architecture and oci_architecture(node_arch) != architecture:
             raise FailedPrecondition(
-                f"it is made for {architecture}, and {node.description.hostname} is {node_arch}",
+                f"the image is made for {architecture}, and {node.description.hostname} is {node_arch}",
                 remedy="`pyswarm image push --cluster` pushes it anyway.",
             )
 

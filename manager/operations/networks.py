@@ -80,7 +80,7 @@ def with_config_network(snapshot: Snapshot, spec: NetworkSpec) -> NetworkSpec:
     if config.is_encrypted and spec.driver == BRIDGE:
         raise InvalidArgument(
             f"network {spec.name}: {config.name} asks for encryption, which a bridge network cannot have",
-            remedy="Use overlay.",
+            remedy="Use `--driver overlay`, or a configuration network without encryption.",
         )
     return replace(
         spec,

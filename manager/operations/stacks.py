@@ -271,7 +271,7 @@ def _service_step(
     view: Snapshot, name: str, requested: ServiceSpec, new_id: NewId, *, keeps_proxy: bool
 ) -> tuple[tuple[Change, ...], StackChange]:
     if requested.labels.get(STACK_LABEL) != name:
-        raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}")
+        raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}, {STACK_LABEL}")
     spec = with_networks(view, with_references(view, requested))
     existing = view.service_by_name(spec.name)
     if existing is None:

@@ -123,7 +123,7 @@ class ConfChanger:
         """Return whether it is a member already. Raises AlreadyExists if its raft id has already been used."""
         existing = self._members.known(member.raft_id)
         if existing not in (None, member) or self._members.was_removed(member.raft_id):
-            raise AlreadyExists(f"the raft id {member.raft_id} has already been used")
+            raise AlreadyExists(f"cannot add a manager: the raft id {member.raft_id} has already been used")
         return existing == member
 
     @asynccontextmanager
@@ -200,7 +200,7 @@ class ConfChanger:
             self._leader.require_quorum(check_majority=False)
             members = self._members.present()
             if raft_id not in members:
-                raise NotFound(f"no member has the raft id {raft_id}")
+                raise NotFound(f"cannot remove a manager: no member has the raft id {raft_id}")
             if raft_id == self._own_id:
                 raise FailedPrecondition(
                     "the leader cannot remove itself", remedy="Hand leadership over first, then ask the new leader."

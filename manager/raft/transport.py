@@ -353,7 +353,7 @@ class TlsTransport:
         if sender.node_id != identity.node_id:
             raise PermissionDenied(f"node {identity.node_id} claims to be {sender.node_id}")
         if hello.receiver_raft_id != self._self.raft_id:
-            raise PermissionDenied(f"{sender.node_id} dialled an earlier raft id of this node")
+            raise PermissionDenied(f"{sender.node_id} connected to an earlier raft id of this node")
         if sender.raft_id == self._self.raft_id:
             raise PermissionDenied(f"{sender.node_id} claims this member's own raft id")
         self._check_not_duplicate(sender, source)

@@ -66,7 +66,8 @@ def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.
         return
     if rights.role < UserRole.OPERATOR:
         raise PermissionDenied(
-            "entering a task needs the role operator", remedy="Ask an operator or an admin to do it."
+            "entering a task (exec, attach, cp or port forwarding) needs the role operator",
+            remedy="Ask an operator or an admin to do it.",
         )
     if request.exec.privileged:
         raise PermissionDenied("a privileged exec needs an admin", remedy="Leave out --privileged, or ask an admin.")

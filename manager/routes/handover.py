@@ -81,8 +81,9 @@ def check_rollback_keeps_routes(snapshot: Snapshot, service: Service) -> None:
         had_routes = () if previous.previous_spec is None else previous.previous_spec.endpoint_spec.routes
         if handover.successor.id == service.id and address in set(map(format_address, had_routes)) - retained:
             raise FailedPrecondition(
+                f"cannot roll back service {service.spec.name} alone: "
                 f"that would remove the route {address}, which {previous.spec.name} still serves; "
-                "`pyswarm stack rollback` returns it there"
+                "`pyswarm stack rollback` returns it to that service"
             )
 
 

@@ -120,7 +120,10 @@ def check_readable(snapshot: Snapshot, max_format: int | None = None) -> None:
     """Raise ManagerTooOld if the cluster's format is newer than `max_format`, by default this version's."""
     max_format = FORMAT if max_format is None else max_format
     if snapshot.cluster is not None and snapshot.cluster.format > max_format:
-        raise ManagerTooOld(f"the managers store format {snapshot.cluster.format}, and this one reads {max_format}")
+        raise ManagerTooOld(
+            "this manager's version is too old for the cluster's state: "
+            f"the managers store format {snapshot.cluster.format}, and this one reads {max_format}"
+        )
 
 
 def can_store(snapshot: Snapshot, name: str) -> bool:

@@ -133,7 +133,7 @@ def check_usable(snapshot: Snapshot, volume: ManagedVolume) -> None:
         raise FailedPrecondition(f"volume {volume.name} cannot be used: {cause}", remedy=problem.remedy)
     if volume.sealed_by:
         raise FailedPrecondition(
-            f"node {volume.node_name} has not reopened volume {volume.name} yet after a failed operation",
+            f"node {volume.node_name} has not made volume {volume.name} usable again yet after a failed operation",
             remedy="Try again in a few seconds.",
         )
     raise FailedPrecondition(f"volume {volume.name} has no data yet", remedy="Start a service that mounts it.")
@@ -182,7 +182,7 @@ def check_destination(
     names, node = [volume.name for volume in volumes], snapshot.node(node_id)
     if reason := refusal_of_destination(snapshot, names, volumes[0].node_id, node_id, with_tasks=with_tasks):
         raise FailedPrecondition(
-            f"volume {names[0]} cannot go there: {reason}",
+            f"volume {names[0]} cannot go to that node: {reason}",
             remedy="Choose another node, or fix the cause. `pyswarm node ls` lists the nodes.",
         )
     assert node is not None, "an unknown node is refused"

@@ -89,7 +89,7 @@ def verify(snapshot: Snapshot, volume: ManagedVolume, *, now: float, new_id: New
     if standby_id:
         if is_lost(snapshot.node(standby_id)):
             raise FailedPrecondition(
-                f"the standby of volume {volume.name} cannot be compared, because its node is down",
+                f"the standby of volume {volume.name} cannot be compared with the volume: the standby's node is down",
                 remedy="Try again when the node is back or has been replaced, or turn the standby off.",
             )
         operation = with_comparison(operation, standby_id)
@@ -104,7 +104,7 @@ def move(snapshot: Snapshot, volume: ManagedVolume, *, to_node: str, now: float,
     for service in services_using(snapshot, names, volume.node_id):
         if service.spec.mode.is_per_node:
             raise FailedPrecondition(
-                f"volume {volume.name} cannot move: the global service {service.spec.name} has one on each node",
+                f"volume {volume.name} cannot move: the global service {service.spec.name} has its own on each node",
                 remedy="To copy the data, back it up and restore it with --as NEW --to NODE.",
             )
     node_id = one_node(snapshot, to_node).id if to_node else choose_destination(snapshot, names, volume.node_id)
@@ -148,7 +148,7 @@ def discard(snapshot: Snapshot, volume: ManagedVolume, copy_id: str) -> Plan:
     lookup.check_idle(snapshot, volume.name, volume.node_id)
     if copy.state is CopyState.RETIRING and snapshot.node(copy.node_id) is not None:
         raise FailedPrecondition(
-            f"node {copy.node_name} has yet to take copy {copy.id} out of use",
+            f"cannot discard the copy: node {copy.node_name} has yet to take copy {copy.id} out of use",
             remedy="Try again when the node is up. If it is lost, remove it with `pyswarm node rm` first.",
         )
     discarded = replace(copy, state=CopyState.DISCARDING, retry=JobRetry())
@@ -161,7 +161,7 @@ def forget(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     name = volume.name
     if volume.cluster is not None:
         raise FailedPrecondition(
-            f"cluster volume {name} cannot exist without its record",
+            f"cluster volume {name} cannot exist without its record on the managers, which `volume forget` deletes",
             remedy=f"To delete it with its data, run `pyswarm volume rm {name}`.",
         )
     if snapshot.find(ManagedVolume, volume.id) is None:
@@ -178,17 +178,18 @@ def forget(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     has_node = snapshot.node(volume.node_id) is not None
     if volume.sealed_by and has_node:
         raise FailedPrecondition(
-            f"node {volume.node_name} has yet to unseal volume {name} after a failed move",
+            f"node {volume.node_name} has yet to make volume {name} usable again after a failed move",
             remedy="Try again when the node is up.",
         )
     if volume.policy.is_from_labels and has_node:
         raise FailedPrecondition(
-            f"volume {name} has the label {TARGET_LABEL} in a service",
+            f"cannot forget the backup policy: volume {name} has the label {TARGET_LABEL} in a service",
             remedy="Remove the label, or the service, first.",
         )
     if volume.former_node_ids and (services := services_using(snapshot, [name], volume.node_id)):
         raise FailedPrecondition(
-            f"service {services[0].spec.name} needs the record to find volume {name}, which has changed nodes",
+            f"service {services[0].spec.name} needs the record to find volume {name}, which has changed nodes; "
+            "`volume forget` would delete the managers' record of its node",
             remedy=f"Remove the service first. To stop backups only, run `pyswarm volume update {name} --backup off`.",
         )
     return Plan((Delete("volume", volume.id, volume.version),), why=f"volume {name} was forgotten")

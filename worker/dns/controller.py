@@ -165,7 +165,10 @@ class DnsController:
 
     def _register(self, registration: Admitted, redirects: Sequence[str] | None) -> None:
         if self._views is None or not self._views.networks:
-            raise FailedPrecondition("this node has no network", remedy="Connect the container to one first.")
+            raise FailedPrecondition(
+                "cannot set up the container's DNS: this node has no network",
+                remedy="Connect the container to one first.",
+            )
         before = self._clients.get(registration.container_id)
         old_redirects = before.redirects if before is not None else ()
         registration = registration._replace(redirects=old_redirects if redirects is None else redirects)

@@ -36,7 +36,7 @@ def map_ports(port_map: Sequence[PortMapping], *, namespace: Path, link: str, ad
         namespaces.visit(namespace, install)
     except Internal as error:
         raise FailedPrecondition(
-            f"failed to set up the port map of {link}: {error.message}",
+            f"failed to set up the port map of {link} in the container: {error.message}",
             remedy="The node's kernel needs NAT in nftables: run `modprobe nft_nat nft_chain_nat` there.",
         ) from error
 

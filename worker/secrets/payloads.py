@@ -64,7 +64,8 @@ class PayloadStore:
             if target in (reference.file.name, posixpath.basename(reference.path)):
                 return self._content(reference).decode()
         raise NotFound(
-            f"template: the task has no file called {target!r}", remedy="Add that secret or config to the service."
+            f"template: the task has no file called {target!r} among its secrets and configs",
+            remedy="Add that secret or config to the service.",
         )
 
     def _content(self, reference: Reference) -> bytes:

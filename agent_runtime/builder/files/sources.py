@@ -194,7 +194,8 @@ class Sources:
             commit = await git.commit()
             if not commit.startswith(checksum):
                 raise InvalidArgument(
-                    f"expected checksum {checksum}, got {commit}", remedy="Name the commit after `#`."
+                    f"expected checksum {checksum}, got {commit}",
+                    remedy="Correct the checksum, or pin the Git URL to that commit: URL#COMMIT.",
                 )
             key, description = f"{remote} {commit} {keeps_git and (git.tag,)}", f"{remote}#{commit}"
             cache = await self._cleanup.enter_async_context(

@@ -76,6 +76,6 @@ async def rename(inventory: Inventory, entry: Entry, name: str) -> None:
 
 def _disk_write_error(entry: Entry, error: OSError) -> FailedPrecondition:
     return FailedPrecondition(
-        f"failed to write the change of container {entry.record.id} to this node's disk: {error.strerror}",
+        f"failed to write the state of container {entry.record.id} to this node's disk: {error.strerror}",
         remedy=f"Free disk space, or repair the disk: `df -h {entry.directory}`.",
     )

@@ -78,7 +78,8 @@ class RecipeStore:
             return self.path(diff_id).open("rb")
         except FileNotFoundError as error:
             raise NotFound(
-                "a layer's archive cannot be reassembled: an earlier version unpacked it without tar-split metadata",
+                "a layer of the image cannot be exported: an earlier version unpacked it without keeping the data "
+                "that pyswarm needs to recreate the layer's original archive",
                 remedy="Pull or load the image again: that adds the missing data.",
             ) from error
 

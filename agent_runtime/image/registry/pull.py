@@ -121,7 +121,7 @@ class Puller:
         image_ref = str(ref)
         manifest = read_manifest(data, image_ref)
         if not 0 <= manifest.config.size <= CONFIG_BYTES_MAX:
-            raise InvalidArgument(f"the config of {image_ref} has a size of {manifest.config.size} bytes")
+            raise InvalidArgument(f"the config of {image_ref} has an unsupported size: {manifest.config.size} bytes")
         async with self._config_locks[f"{ref.registry} {manifest.config.digest}"]:
             if not self._content.is_intact(manifest.config.digest):
                 await self._content.write(manifest.config.digest, manifest.config.size, registry.blob(manifest.config))

@@ -130,7 +130,7 @@ class ReplicationJobs:
         if replica is None:
             raise FailedPrecondition(
                 f"this node has no complete snapshot of volume {volume.name}",
-                remedy=f"Bring its node back, or restore a backup: `pyswarm volume restore {volume.name}`.",
+                remedy=f"Bring the volume's node back, or restore a backup: `pyswarm volume restore {volume.name}`.",
             )
         source = snapshot_path(directory, replica.uuid)
         if path_exists(copy) and btrfs.subvolume_info(copy).parent_uuid != btrfs.subvolume_info(source).uuid:

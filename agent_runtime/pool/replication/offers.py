@@ -94,11 +94,13 @@ def _check_primary(directory: VolumeDirectory, volume: pb.JobVolume, request: pb
     record, operation_id = directory.read_record(), request.job.operation_id
     if record.epoch != volume.pool.epoch:
         raise Unavailable(
-            f"volume {volume.name} is in epoch {record.epoch} on its node, but the managers expect epoch "
-            f"{volume.pool.epoch}",
+            f"cannot copy volume {volume.name}: its node and the managers disagree on which copy is current "
+            f"(the node is in epoch {record.epoch}, but the managers expect epoch {volume.pool.epoch})",
             remedy=f"If this persists, see `pyswarm volume inspect {volume.name}`.",
         )
     if request.kind == pb.SnapshotRequest.FINAL and not (
         operation_id and record.sealed_by == operation_id and path_exists(directory.final_snapshot(operation_id))
     ):
-        raise FailedPrecondition(f"volume {volume.name} is not sealed for this move", remedy="Start the move again.")
+        raise FailedPrecondition(
+            f"volume {volume.name} is not sealed (locked against writes) for this move", remedy="Start the move again."
+        )

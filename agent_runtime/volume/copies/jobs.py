@@ -73,7 +73,8 @@ class CopyJobs:
     async def _check_sealed(self, name: str, operation_id: str) -> None:
         if (await self._on_disk("read", self._switch.seal_of, name)).operation_id != operation_id:
             raise FailedPrecondition(
-                f"volume {name} is not sealed for operation {operation_id}", remedy="Start the move again."
+                f"volume {name} is not sealed (locked against writes) for operation {operation_id}",
+                remedy="Start the move again.",
             )
 
     async def _seal(self, job: pb.VolumeJob) -> list[pb.JobVolumeResult]:

@@ -133,7 +133,7 @@ def _id_file(name: str | None) -> Iterator[Callable[[str], object]]:
         file = Path(name).open("x")  # noqa: SIM115
     except FileExistsError as error:
         raise InvalidArgument(
-            f"container ID file found: {name}", remedy="Make sure that its container is gone, then delete it."
+            f"container ID file found: {name}", remedy="Delete the file if the container that it names is gone."
         ) from error
     with file:
         try:

@@ -59,7 +59,7 @@ def create(
         )
     if user is not None and not is_over_ssh:
         raise InvalidArgument(
-            "--user requires an ssh:// address", remedy="Leave it out: the admin has already chosen the user's name."
+            "--user requires an ssh:// address", remedy="Leave it out: an invitation or credentials name their user."
         )
     if invitation is not None:
         response = _from_invitation(name, invitation, addresses, tunnel)

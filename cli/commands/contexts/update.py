@@ -47,7 +47,7 @@ def update(
     if root_digest is not None and not (len(root_digest) == DIGEST_LENGTH and re.fullmatch("[0-9a-z]*", root_digest)):
         raise InvalidArgument(
             f"invalid root digest: expected {DIGEST_LENGTH} lower-case letters and digits",
-            remedy="Copy it from the output of the rotation. It is also the third part of a join token.",
+            remedy="Copy it from the output of `pyswarm ca --rotate`. It is also the third part of a join token.",
         )
     managers = [parse_address(address) for address in addresses]
     context = load_context(named_or_current_context(settings, name))

@@ -115,7 +115,7 @@ def read_sources(inputs: Inputs) -> Sources:
     for name, text in compose_texts:
         if parse_documents(text, name, warnings):  # Helm renders a disabled template as comments only
             raise InvalidStackFile(
-                f"{name} is not a Kubernetes manifest, and {manifests[0].location.file} is one",
+                f"cannot mix file formats: {name} is not a Kubernetes manifest, but {manifests[0].location.file} is",
                 remedy="Deploy Compose files and manifests as separate stacks; `--network` connects them.",
             )
     if inputs.env_files:

@@ -158,7 +158,7 @@ class Forwarder:
                     await self._has_task.wait()
                 return self._control
         except TimeoutError:
-            raise Unavailable(f"{self._target} has had no task for {CONNECTION_WAIT_SECONDS_MAX:g} s") from None
+            raise Unavailable(f"{self._target} has had no running task for {CONNECTION_WAIT_SECONDS_MAX:g} s") from None
 
     def _endpoint(self, port: int) -> str:
         return f"[{self._address}]:{port}" if ":" in self._address else f"{self._address}:{port}"

@@ -53,7 +53,7 @@ def discard(settings: Settings, node: str, yes: bool, name: str, id: str) -> Non
         raise NotFound(f'volume {name} has no {kinds} "{id}"', remedy=f"`pyswarm volume history {name}` lists them.")
     if isinstance(copy, Backup):
         raise InvalidArgument(
-            f"{id} is a backup, not a retained copy",
+            f"{id} is a backup on a backup target, and `volume discard` deletes only data that is kept on nodes",
             remedy="Backups that are not protected are removed by the retention policy: see "
             "`pyswarm volume update --backup-keep`.",
         )

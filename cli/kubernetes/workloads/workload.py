@@ -112,7 +112,11 @@ def _keys(workload: Workload, manifests: Manifests, stack: str) -> Iterator[str]
     ):
         yield name
     if length_max < _SERVICE_KEY_CHARACTERS_MIN:
-        raise InvalidArgument(f"the stack name leaves no room for the name of {subject}", remedy="Use a shorter one.")
+        raise InvalidArgument(
+            f"the stack name is too long: within the length limit for service names, it leaves no room for the name "
+            f"of {subject}",
+            remedy="Use a shorter stack name.",
+        )
     plain = name.replace(".", "_")
     if len(name) <= length_max:
         yield from [plain] if plain != name else []

@@ -149,7 +149,7 @@ def down(name: str | None, yes: bool, dry_run: bool, forget: bool) -> None:
         shared.echo_progress("Nothing was changed.")
         return
     if not yes and shared.prompt("Type its name to confirm:") != name:
-        raise DeployError("the name does not match, so nothing was changed", remedy="")
+        raise DeployError("the name does not match the deployment's, so nothing was changed", remedy="")
     if deployment is None:
         with records.locked(directory := records.directory_of(name), expected=record):
             records.forget(directory)

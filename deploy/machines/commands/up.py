@@ -105,7 +105,10 @@ def _up(provider: str, spec: ProviderSpec, flags: Mapping[str, Any]) -> None:
     started, name = time.monotonic(), flags["name"]
     before = records.read(records.directory_of(name))
     if before is not None and before.provider != provider:
-        raise DeployError(f"{name} is a deployment of the provider {before.provider}", remedy="Choose another --name.")
+        raise DeployError(
+            f"{name} is a deployment of the provider {before.provider}, and cannot be changed to {provider}",
+            remedy="Choose another --name.",
+        )
     options = _options(spec, flags, before)
     if spec.has_named_machines:
         managers, workers = (len(options.machines(role)) for role in Role)

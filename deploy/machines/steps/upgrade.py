@@ -101,7 +101,7 @@ def _checked_info(deployment: Deployment, member: Member, artefact: Artefact | N
         if info.cluster_id:
             return info
     raise DeployError(
-        f"{machine.id} is not a running node",
+        f"cannot upgrade: the machine {machine.id} is not a running node",
         remedy="Start it with `pyswarm deploy up`, or remove it with `pyswarm deploy scale --remove`.",
     )
 
@@ -170,7 +170,9 @@ def _local_problem(deployment: Deployment, cluster: Cluster, machine: Machine, u
         (info,) = parse_json_lines(result.output)
         if info["LocalNodeState"] == "locked":
             if not unlock_key:
-                raise DeployError(f"{machine.id} is locked", remedy=f"It needs `pyswarm unlock`. {RETRY_REMEDY}")
+                raise DeployError(
+                    f"the manager {machine.id} is locked", remedy=f"Run `pyswarm unlock` on it. {RETRY_REMEDY}"
+                )
             result = shell.run("pyswarm", "unlock", input=unlock_key.encode(), timeout_seconds=JOIN_SECONDS)
             return result.error_summary if result.status else "it was locked"
         if info.get("Error"):

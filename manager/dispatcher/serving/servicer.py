@@ -83,7 +83,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     async def Drain(self, request: pb.DrainRequest, context: Any) -> pb.DrainResponse:
         seconds = request.seconds if request.HasField("seconds") else None
         if seconds is not None and not 0 <= seconds < math.inf:
-            raise InvalidArgument(f"a node cannot be drained within {seconds:g} s")
+            raise InvalidArgument(f"a node cannot be drained within {seconds:g} s: use a finite time of 0 s or more")
         return await self._dispatcher().drain(current_caller().node_id, seconds)
 
     async def SyncTrust(self, request: pb.SyncTrustRequest, context: Any) -> pb.SyncTrustResponse:

@@ -89,12 +89,13 @@ def check_can_be_rebalanced(service: Service) -> None:
     name = service.spec.name
     if service.spec.mode.replicated is None:
         raise FailedPrecondition(
-            f"service {name} is {service.spec.mode.name}: its tasks are not spread",
+            f"service {name} is {service.spec.mode.name}: its tasks are not spread, so it cannot be rebalanced",
             remedy="Only replicated services are rebalanced.",
         )
     if service.spec.task_template.placement.strategy is PlacementStrategy.BINPACK:
         raise FailedPrecondition(
-            f"service {name} packs its tasks together", remedy="Set `--strategy spread` first, to spread it."
+            f"service {name} packs its tasks together (strategy binpack), so it cannot be rebalanced",
+            remedy="Set `--strategy spread` first, to spread it.",
         )
     if keeps_data(service.spec.task_template):
         raise FailedPrecondition(

@@ -24,7 +24,7 @@ def certificate_status(snapshot: Snapshot, route: Route, *, now: float) -> Certi
     if not can_obtain(route.host):
         return CertificateStatus(
             source,
-            error="a certificate can be ordered only for a single host name",
+            error="a certificate can be ordered only for a single host name, not for a wildcard or any host",
             remedy="Give the route your own certificate with `certificate: SECRET`.",
         )
     if record is None:

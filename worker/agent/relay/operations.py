@@ -85,7 +85,8 @@ class Operations:
             raise _not_running(task_id, companion) from error
         if not task_id or container.config.labels.get("pyswarm.task") != task_id:
             raise PermissionDenied(
-                f"container {task_id} is not a task", remedy="Run the command as root on the container's node."
+                f"container {task_id} is not a task, and only tasks can be reached through a manager",
+                remedy="Run the command as root on the container's node.",
             )
         if container.state not in _HAS_PROCESS:
             raise _not_running(task_id, companion)

@@ -80,7 +80,8 @@ class Links:
         link = self.rtnl.link(BRIDGE)
         if link is not None and link.kind != "bridge":
             raise FailedPrecondition(
-                f"link {BRIDGE} is not a bridge", remedy=f"Delete or rename it on the node: `ip link delete {BRIDGE}`."
+                f"link {BRIDGE} is not a bridge, and pyswarm needs that interface name for its own bridge",
+                remedy=f"Delete or rename it on the node: `ip link delete {BRIDGE}`.",
             )
         return link
 

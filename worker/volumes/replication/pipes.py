@@ -89,7 +89,8 @@ async def next_chunk(chunks: AsyncIterator[pb.VolumeChunk]) -> pb.VolumeChunk | 
             return await anext(chunks, None)
     except TimeoutError:
         raise Unavailable(
-            f"nothing arrived for {IDLE_SECONDS_MAX:.0f} s", remedy="Check the source's disk and its worker's log."
+            f"the volume transfer stalled: nothing arrived for {IDLE_SECONDS_MAX:.0f} s",
+            remedy="Check the source's disk and its worker's log.",
         ) from None
 
 

@@ -67,8 +67,8 @@ class PeerRounds:
         start = await self._runtime.BeginRound(self._latest(), timeout=IDLE_SECONDS_MAX)
         if not (uuid := start.replica_uuids.get(volume.pool.volume_id)):
             raise Unavailable(
-                f"the standby has no snapshot of volume {volume.name} yet",
-                remedy="Try again when `pyswarm volume ls --cluster` shows its age.",
+                f"the standby has no snapshot of volume {volume.name} yet, so there is nothing to verify",
+                remedy="Try again when `pyswarm volume ls --cluster` shows the standby's age.",
             )
         transfer = pb.SnapshotTransfer(operation_id=self._latest().operation_id, volume=_for_peer(volume), uuid=uuid)
         streams = []
