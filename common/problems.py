@@ -34,7 +34,7 @@ def raise_if_any(subject: str, problems: Iterable[Problem]) -> None:
     raise InvalidArgument(f"{subject} has {count} problems:{lines}", remedy=remedy)
 
 
-def caught(parse: Callable[[str], object], text: str) -> Iterator[Problem]:
+def problems_from(parse: Callable[[str], object], text: str) -> Iterator[Problem]:
     """Yield the error of `parse(text)`, if any, as a problem."""
     try:
         parse(text)

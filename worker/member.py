@@ -24,7 +24,7 @@ from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import POOL_FILE, NodePaths
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
 from pyswarm.worker.agent.agent import Agent
-from pyswarm.worker.agent.describe import declared_in, describe_node
+from pyswarm.worker.agent.describe import declared_node_of, describe_node
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
 from pyswarm.worker.agent.relay.dialer import RelayDialer
 from pyswarm.worker.agent.role import NodeRole, RoleState
@@ -83,7 +83,7 @@ class NativeMember:
     ) -> None:
         self._paths = paths
         self._node = node
-        declared = declared_in(settings, paths.root)
+        declared = declared_node_of(settings, paths.root)
         self._declared = declared._replace(engine_labels={**dict(node.labels), **declared.engine_labels})
         self._data_path = data_path
         self._role = NodeRole(

@@ -51,12 +51,12 @@ def compile_container(
     initial_mounts: InitialMounts,
     *,
     seccomp: Filter,
-    is_directory: frozenset[str],
+    directory_mounts: frozenset[str],
     is_held: bool = False,
     new_keyring: bool = True,
     preserved: int = 0,
 ) -> Program:
-    """Return the program for `spec`. `is_directory` names the passed mounts that are directories.
+    """Return the program for `spec`. `directory_mounts` names the passed mounts that are directories.
 
     If `is_held` is true, the child waits at the start barrier before it executes the container's program. It always
     waits if `handover` includes the `go` pipe, which the OCI CLI uses to start it.
@@ -76,7 +76,7 @@ def compile_container(
     if new_keyring:
         join_new_keyring(w)
     set_names(w, spec)
-    rootfs, cwd = _assemble_rootfs(w, spec, handover, initial_mounts, is_directory)
+    rootfs, cwd = _assemble_rootfs(w, spec, handover, initial_mounts, directory_mounts)
     w.field = "root"
     if spec.root.readonly:
         rootfs.make_read_only()
@@ -101,7 +101,7 @@ def compile_container(
 
 
 def _assemble_rootfs(
-    w: Writer, spec: Spec, handover: Handover, initial_mounts: InitialMounts, is_directory: frozenset[str]
+    w: Writer, spec: Spec, handover: Handover, initial_mounts: InitialMounts, directory_mounts: frozenset[str]
 ) -> tuple[RootfsWriter, Slot]:
     """Write the steps that assemble the rootfs. Return its writer and the slot of the working directory."""
     w.field = "root"
@@ -109,7 +109,7 @@ def _assemble_rootfs(
     rootfs = initial_mounts.attach(w, handover.slot("rootfs"))
     mounts = [(f"mounts[{index}]", mount) for index, mount in enumerate(spec.mounts)]
     mask_index = initial_mounts.mounts_before_masking(spec.mounts)
-    mount_writer = MountWriter(w, rootfs, handover, initial_mounts, is_directory)
+    mount_writer = MountWriter(w, rootfs, handover, initial_mounts, directory_mounts)
     for name, mount in mounts[:mask_index]:
         mount_writer.write(name, mount)
     _sysctls(w, rootfs, spec, handover)

@@ -20,7 +20,7 @@ from pyswarm.agent_runtime.bundle import defaults
 from pyswarm.agent_runtime.bundle.runtime_spec import Process
 from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Program, Slot, Writer
+from pyswarm.agent_runtime.kernel.program import BARRIER_SLOT, REPORT_SLOT, Program, Slot, Writer
 from pyswarm.agent_runtime.kernel.program_format import READY
 
 _RESET_SIGNALS = (13, 25, 32, 33)
@@ -55,10 +55,10 @@ class StartBarrier:
     @property
     def is_released_by_parent(self) -> bool:
         """Whether the child is released by the process that cloned it, and so must exit when that process does."""
-        return self.go == GATE_SLOT
+        return self.go == BARRIER_SLOT
 
 
-PARENT_BARRIER = StartBarrier(REPORT_SLOT, GATE_SLOT)
+PARENT_BARRIER = StartBarrier(REPORT_SLOT, BARRIER_SLOT)
 """The barrier of the daemon's held containers. With it, execve reports a missing program, as in a cold start."""
 
 

@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.kernel.program import Slot, Writer
 
 class MountWriter:
     """Writes mounts and remembers those that later steps need: `ptys` is the slot of the container's devpts, if any.
-    `is_directory` names the passed mounts that are directories.
+    `directory_mounts` names the passed mounts that are directories.
     """
 
     def __init__(
@@ -21,13 +21,13 @@ class MountWriter:
         rootfs: RootfsWriter,
         handover: Handover,
         initial_mounts: InitialMounts,
-        is_directory: frozenset[str],
+        directory_mounts: frozenset[str],
     ) -> None:
         self._w = w
         self._rootfs = rootfs
         self._handover = handover
         self._initial_mounts = initial_mounts
-        self._directory_mounts = is_directory
+        self._directory_mounts = directory_mounts
         self._read_only: list[tuple[str, Slot, str]] = []
         self.ptys: Slot | None = None
 

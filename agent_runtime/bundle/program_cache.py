@@ -31,7 +31,7 @@ def program_for(
     handover: Handover,
     *,
     seccomp: bytes,
-    is_directory: frozenset[str],
+    directory_mounts: frozenset[str],
     is_held: bool = False,
     has_secrets: bool = False,
 ) -> Program:
@@ -53,7 +53,7 @@ def program_for(
         spec.domainname,
         handover,
         seccomp,
-        is_directory,
+        directory_mounts,
         is_held,
     )
     name, data = spec.hostname.encode().ljust(_NAME_BYTES, b"\0"), bytearray(program.data)
@@ -78,7 +78,7 @@ def _template(
     domainname: str,
     handover: Handover,
     seccomp: bytes,
-    is_directory: frozenset[str],
+    directory_mounts: frozenset[str],
     is_held: bool,
 ) -> tuple[Program, tuple[int, ...]]:
     """Return the program shared by all containers that differ only in their host name, and the offsets of that name."""
@@ -87,7 +87,7 @@ def _template(
     )
     spec = Spec(process=process, root=root, hostname=_PLACEHOLDER, mounts=mounts, linux=linux, domainname=domainname)
     program = compile_container(
-        spec, handover, SpawnerMounts(), seccomp=Filter(seccomp), is_directory=is_directory, is_held=is_held
+        spec, handover, SpawnerMounts(), seccomp=Filter(seccomp), directory_mounts=directory_mounts, is_held=is_held
     )
     return program, tuple(_placeholder_offsets(program.data))
 

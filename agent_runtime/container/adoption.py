@@ -13,7 +13,7 @@ from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.lifecycle import Action
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerOutcome, Phase
-from pyswarm.agent_runtime.container.recovery import Discovery, RecoveredState
+from pyswarm.agent_runtime.container.recovery import RecoveredContainer, RecoveredState
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
@@ -50,7 +50,7 @@ class Adoption:
         self._clock = clock
         self._tasks = tasks
 
-    def adopt(self, discoveries: Iterable[Discovery]) -> None:
+    def adopt(self, discoveries: Iterable[RecoveredContainer]) -> None:
         """Adopt the previous daemon's containers. Call once, after the spawner is connected."""
         for discovery in discoveries:
             entry = Entry(
@@ -76,7 +76,7 @@ class Adoption:
         except OSError as error:
             log.error("failed to thaw a container after an interrupted backup", container=entry.record.id, error=error)
 
-    def _take_over(self, entry: Entry, discovery: Discovery) -> None:
+    def _take_over(self, entry: Entry, discovery: RecoveredContainer) -> None:
         if discovery.state is RecoveredState.SETTLED:
             if discovery.record.outcome is not None:
                 entry.cleaned.set()

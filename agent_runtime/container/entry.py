@@ -29,14 +29,14 @@ class HeldProcess:
     steps: ProgramSteps
     name: str
     terminal: int | None
-    gate: StartBarrierHandle | None = None
+    barrier: StartBarrierHandle | None = None
     pidfd: int | None = None
 
     def close(self) -> None:
         if self.terminal is not None:
             os.close(self.terminal)
-        if self.gate is not None:
-            self.gate.close()
+        if self.barrier is not None:
+            self.barrier.close()
         self.close_pidfd()
 
     def close_pidfd(self) -> None:
@@ -111,7 +111,7 @@ class Entry:
             self._attached_clients.end(outcome)
             self._attached_clients = None
 
-    def size_terminal(self) -> None:
+    def apply_terminal_size(self) -> None:
         """Apply the requested size to the container's terminal, if it has one."""
         size = (self._attached_clients and self._attached_clients.size) or self.record.config.console_size
         if self.terminal is not None and size.rows and size.columns:

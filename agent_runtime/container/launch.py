@@ -18,7 +18,7 @@ from functools import partial
 from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps, explain_failure
 from pyswarm.agent_runtime.container.entry import Entry, HeldProcess
 from pyswarm.agent_runtime.container.mounts.volume_setup import needs_setup_at_start
-from pyswarm.agent_runtime.container.prepare import Prepared, Preparer, can_be_held
+from pyswarm.agent_runtime.container.prepare import PreparedContainer, Preparer, can_be_held
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, Started, StartFailed
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
@@ -78,7 +78,7 @@ class Launcher:
         terminal = None if prepared.terminal is None else os.dup(prepared.terminal)
         held = HeldProcess(ProgramSteps.after_wait(prepared.program), prepared.spec.process.args[0], terminal)
         try:
-            held.gate = await self._spawner.hold(
+            held.barrier = await self._spawner.hold(
                 container_id,
                 prepared.descriptors,
                 into_cgroup=prepared.into_cgroup,
@@ -89,7 +89,7 @@ class Launcher:
             if terminal is None and not entry.has_remote_log:
                 entry.open_output(self._clock)
             # Do everything possible now, because the caller of `start` waits for whatever is left.
-            held.pidfd = open_pidfd(held.gate.process)
+            held.pidfd = open_pidfd(held.barrier.process)
             entry.held = held
         except (StartFailed, SwarmError, TimeoutError, OSError) as error:
             log.info("failed to prepare a container before its start", container=container_id, error=error)
@@ -152,17 +152,17 @@ class Launcher:
 
     async def _start_held(self, entry: Entry, held: HeldProcess) -> Started | None:
         """Start a held container; return None if its child has died."""
-        assert held.gate is not None, "a held process has a start barrier"
+        assert held.barrier is not None, "a held process has a start barrier"
         container_id, entry.held = entry.record.id, None
         started_at = self._clock.now()
-        with closing(held.gate):
+        with closing(held.barrier):
             try:
                 # Start reading before the container writes: data that waits in two pipes loses its relative order.
                 if not entry.reads_output:
                     entry.open_output(self._clock, held.terminal)
                 # Record the process before it can exit, so that the next daemon knows about it.
                 self._preparer.state.publish_process(container_id)
-                held.gate.open()
+                held.barrier.open()
             except OSError as error:
                 log.info("a created container exited before it was started", container=container_id, error=error)
                 held.close_pidfd()
@@ -171,19 +171,19 @@ class Launcher:
                 return None
             try:
                 # Overlaps with the child's execve.
-                self._preparer.state.correct_process(container_id, {**held.gate.record, "started_at": started_at})
+                self._preparer.state.rewrite_process(container_id, {**held.barrier.record, "started_at": started_at})
             except OSError as error:
                 log.error("failed to write the container's start time", container=container_id, error=error)
             try:
-                await held.gate.passed(seconds=START_SECONDS)
+                await held.barrier.wait_for_exec(seconds=START_SECONDS)
             except (StartFailed, TimeoutError) as error:
                 held.close_pidfd()
                 await self.discard_cgroup(container_id)
                 raise _cannot_start(held.steps, held.name, error) from error
         entry.pidfd = held.pidfd
-        return Started(held.gate.process, started_at)
+        return Started(held.barrier.process, started_at)
 
-    async def _prepare(self, entry: Entry, *, held: bool) -> Prepared:
+    async def _prepare(self, entry: Entry, *, held: bool) -> PreparedContainer:
         spec, entry.spec = entry.spec, None
         record = entry.record
         self._preparer.check_volumes(record.config)
@@ -191,7 +191,7 @@ class Launcher:
         await self._volumes.hold(record.id, record.config.mounts)
         stdin = None
         try:
-            stdin = entry.attached_clients.open_input() if record.input_can_end else None
+            stdin = entry.attached_clients.open_input() if record.closes_stdin else None
             prepare = partial(self._preparer.prepare, record, spec, held=held, stdin=stdin)
             if record.config.fs_group:
                 # Applying fs_group to a large volume takes minutes, and must not block other starts or execs.
@@ -218,7 +218,7 @@ class Launcher:
         try:
             terminal = None if prepared.terminal is None else os.dup(prepared.terminal)
             entry.open_output(self._clock, terminal)
-            entry.size_terminal()
+            entry.apply_terminal_size()
             return await self._spawner.start(
                 container_id,
                 prepared.descriptors,

@@ -56,7 +56,7 @@ _ETC_MOUNT_POINTS = dict.fromkeys(etc_files.NAMES, "")
 
 
 @dataclass
-class Prepared:
+class PreparedContainer:
     """A container ready to be cloned. Call `close` once its `descriptors` (see `spawner/protocol.py`) are sent."""
 
     spec: Spec
@@ -141,7 +141,7 @@ class Preparer:
 
     def prepare(
         self, record: ContainerRecord, spec: Spec | None = None, *, held: bool = False, stdin: int | None = None
-    ) -> Prepared:
+    ) -> PreparedContainer:
         """Create and open everything. `spec`: the spec from the container's creation, if available; `held`: the
         program waits for its start; `stdin`: a pipe to use instead of its FIFO.
 
@@ -175,7 +175,7 @@ class Preparer:
         *,
         held: bool,
         stdin: int | None,
-    ) -> Prepared:
+    ) -> PreparedContainer:
         def close_later(descriptor: int) -> int:
             opened.append(descriptor)
             return descriptor
@@ -231,7 +231,7 @@ class Preparer:
             _with_runtime_variables(spec, record.config, extras.env),
             handover,
             seccomp=seccomp,
-            is_directory=directories,
+            directory_mounts=directories,
             is_held=held,
             has_secrets=bool(record.config.secret_variables),
         )
@@ -259,7 +259,7 @@ class Preparer:
         if terminal is not None:
             leading_fds.append(terminal)
         slots = (opened_by_name[name] for name in handover.names)
-        return Prepared(spec, program, (*leading_fds, *slots), clone_cgroup is not None, terminal)
+        return PreparedContainer(spec, program, (*leading_fds, *slots), clone_cgroup is not None, terminal)
 
     def _etc_mounts(
         self, calls: SyscallBatch, record: ContainerRecord, spec: Spec, directory_fd: int, paths: Sequence[str]

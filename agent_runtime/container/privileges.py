@@ -85,7 +85,7 @@ class PrivilegeSetup:
             rules = None if settings.privileged else devices.rules
             custom.create_separate(self._cgroups, container_id, parent, limits, rules)
             if self._caps is not None:
-                self._caps.cap_new(container_id)
+                self._caps.cap_new_container(container_id)
         else:
             self._cgroups.create(container_id, limits)
         self.tune(container_id, config.tuning)

@@ -133,7 +133,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
         return PreviousRun(self.started_at, self.outcome)
 
     @property
-    def input_can_end(self) -> bool:
+    def closes_stdin(self) -> bool:
         """Whether stdin is closed when the attached client's input ends. Never true for a terminal."""
         config = self.config
         return config.restartable and config.open_stdin and config.stdin_once and not config.tty

@@ -28,7 +28,7 @@ class RecoveredState(Enum):
 
 
 @dataclass(frozen=True)
-class Discovery:
+class RecoveredContainer:
     """A container and its recovered state. `pidfd` is open if it is RUNNING, unless it has only just exited."""
 
     record: ContainerRecord
@@ -55,7 +55,7 @@ def classify(
     return RecoveredState.LOST, "its exit status was lost: it exited while the runtime and container monitor were down"
 
 
-def discover(stored: list[StoredContainer], *, owned: Set[str], machine: str) -> list[Discovery]:
+def discover(stored: list[StoredContainer], *, owned: Set[str], machine: str) -> list[RecoveredContainer]:
     """Classify every container, opening a pidfd for each one that is running."""
     discoveries, init = [], read_stat(1)
     for container in stored:
@@ -69,5 +69,5 @@ def discover(stored: list[StoredContainer], *, owned: Set[str], machine: str) ->
             machine=machine,
             init_start_ticks=init.start_ticks if init else 0,
         )
-        discoveries.append(Discovery(container.record, state, pidfd, reason))
+        discoveries.append(RecoveredContainer(container.record, state, pidfd, reason))
     return discoveries

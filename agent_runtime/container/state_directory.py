@@ -35,7 +35,7 @@ from google.protobuf.message import DecodeError
 from pyswarm.agent_runtime.container.mounts import etc_mounts
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, ExitRecord
 from pyswarm.agent_runtime.container.runs import files as run_files
-from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE, correct_record, publish_record
+from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE, publish_record, rewrite_record
 from pyswarm.agent_runtime.image.config import normalised_settings
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import small_files
@@ -179,9 +179,9 @@ class StateDirectory:
         """Publish the process record that the spawner prepared for a held container. Raises OSError."""
         publish_record(self._file(container_id, PROCESS_FILE))
 
-    def correct_process(self, container_id: str, process: dict[str, Any]) -> None:
+    def rewrite_process(self, container_id: str, process: dict[str, Any]) -> None:
         """Write the actual start time into a process record that was prepared earlier. Raises OSError."""
-        correct_record(self._file(container_id, PROCESS_FILE), process)
+        rewrite_record(self._file(container_id, PROCESS_FILE), process)
 
     def process_record(self, container_id: str) -> ProcessRecord | None:
         return _read(self._file(container_id, PROCESS_FILE), ProcessRecord)

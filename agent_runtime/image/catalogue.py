@@ -251,7 +251,7 @@ class Catalogue:
         """Return whether the layer archives of a complete image can be reproduced."""
         return all(map(self._layers.recipes.has, self._info[digest].diff_ids))
 
-    def needed(self) -> dict[str, ImageInfo]:
+    def info_by_digest(self) -> dict[str, ImageInfo]:
         """Return every image's info by manifest digest, and drop cached data of removed images."""
         self._info = {digest: self.info(digest) for digest in self.references.digests()}
         chains = {chain for info in self._info.values() for chain in info.chains}

@@ -58,7 +58,7 @@ class References:
         """Return the names of a repository that have a tag and no digest."""
         return tuple(sorted(name for name in self._digests if name.startswith(f"{repository}:") and "@" not in name))
 
-    def point(self, names: Iterable[str], digest: str, *, for_task: bool = False) -> None:
+    def assign_names(self, names: Iterable[str], digest: str, *, for_task: bool = False) -> None:
         """Point names at an image. The images that they pointed to before are kept, with or without a name."""
         is_copy = for_task and (digest not in self._digests.values() or self.origins.of(digest).is_copy)
         self.origins.set_is_copy(digest, is_copy=is_copy)

@@ -25,7 +25,7 @@ from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import chain_ids, digest_of
 from pyswarm.agent_runtime.image.registry import inspect
 from pyswarm.agent_runtime.image.registry.client import Registry
-from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login, callers_login, login_at
+from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login, callers_login, node_login
 from pyswarm.agent_runtime.image.registry.mirrors import Mirror, Mirrors
 from pyswarm.agent_runtime.image.registry.pull import KeyedLocks, Progress, Puller
 from pyswarm.agent_runtime.image.registry.push import Pusher, PushResult, Report
@@ -169,7 +169,7 @@ class ImageStore:
                 digest = None
             if digest is None and ref.digest and self._is_present(ref.digest, with_recipes):
                 digest = ref.digest  # it is already present under another name
-                self._references.point([str(ref)], digest, for_task=for_task)
+                self._references.assign_names([str(ref)], digest, for_task=for_task)
             if digest is None:
                 progress(pb.PullProgress(status=f"Pulling from {ref.name}"))
 
@@ -181,7 +181,7 @@ class ImageStore:
                 )
                 pulled = await self._read_remote(ref, pull, login, report_status)
                 digest = pulled.digest
-                self._references.point([str(ref)], digest, for_task=for_task)
+                self._references.assign_names([str(ref)], digest, for_task=for_task)
                 self._references.origins.add(
                     digest, f"{ref.name}@{pulled.resolved_digest}", nested_indexes=pulled.nested_indexes
                 )
@@ -245,7 +245,7 @@ class ImageStore:
                 registry = await self._registry(ref, on_status, login=login)
             else:
                 # The caller's login is for the registry. A mirror only gets what the node has stored for its host.
-                registry = Registry(ref, self._web, login=await login_at(mirror.host, self._logins), mirror=mirror)
+                registry = Registry(ref, self._web, login=await node_login(mirror.host, self._logins), mirror=mirror)
             async with registry:
                 return await read(registry)
 
@@ -262,7 +262,7 @@ class ImageStore:
     ) -> Registry:
         credentials = callers_login(login)
         if credentials == ANONYMOUS:
-            credentials = await login_at(ref.registry, self._logins)
+            credentials = await node_login(ref.registry, self._logins)
         return Registry(
             ref, self._web, login=credentials, on_status=on_status, pull_scopes=tuple(pull_scopes), is_push=is_push
         )
@@ -279,7 +279,7 @@ class ImageStore:
                     partial(archive.import_saved_image, saved, self._content, self._layers)
                 )
                 names = tuple(str(parse_reference(name)) for name in saved.references)
-                self._references.point(names, digest)
+                self._references.assign_names(names, digest)
                 loaded.append(replace(self._catalogue.image(digest), bare_tag=saved.bare_tag, loaded_as=names))
         if not loaded:
             raise InvalidArgument(
@@ -332,7 +332,7 @@ class ImageStore:
         digest = digest_of(manifest)
         if digest != old_digest:
             await run_to_completion(partial(self._content.put, manifest))
-            self._references.point([name], digest)
+            self._references.assign_names([name], digest)
         self._references.origins.add(digest, f"{target.name}@{digest}")
         return PushResult(target.tag, digest, len(manifest), old_digest)
 
@@ -343,7 +343,7 @@ class ImageStore:
         """
         name = image_name(target)
         digest, _ = self._catalogue.find(self._catalogue.pinned(source) or source)
-        self._references.point([name], digest)
+        self._references.assign_names([name], digest)
 
     @asynccontextmanager
     async def _adding_image(self) -> AsyncIterator[None]:
@@ -453,7 +453,7 @@ class ImageStore:
         blobs: set[str] = set()
         recipes: set[str] = set()
         chains = {f"sha256:{os.path.basename(layer)}" for layer in self._in_use()}
-        for digest, info in self._catalogue.needed().items():
+        for digest, info in self._catalogue.info_by_digest().items():
             origin = self._references.origins.of(digest)
             blobs |= {digest, info.summary.id, *origin.indexes, *origin.nested_indexes}
             chains.update(info.chains)

@@ -95,7 +95,7 @@ class ImageWriter:
 
         async with self.gc_paused():
             digest = await run_to_completion(write)
-            self.catalogue.references.point(names, digest)
+            self.catalogue.references.assign_names(names, digest)
             return self.catalogue.image(digest)
 
     def _blob(self, diff_id: str, blob: Descriptor | None) -> tuple[str, int, str]:

@@ -18,10 +18,10 @@ from typing import Any, NamedTuple
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program_format import (
+    BARRIER_INDEX,
     EXPECTED,
     FAILURE,
     FIRST_SAVED_SLOT,
-    GATE_INDEX,
     HEADER,
     MAGIC,
     NO_SLOT,
@@ -98,12 +98,12 @@ def _decode(fields: tuple[Any, ...], base: int) -> _Call:
 class Child(NamedTuple):
     """A cloned child that blocks on its start barrier.
 
-    `gate` is the write end of the barrier's pipe: write one byte to release the child, or close it to make the child
+    `barrier` is the write end of the barrier's pipe: write one byte to release the child, or close it to make the child
     exit. `report` is a socket, so that several readers can peek at it.
     """
 
     pid: int
-    gate: int
+    barrier: int
     report: int
 
 
@@ -207,7 +207,7 @@ def _clone_in_python(
     report_write: int,
 ) -> int:
     slots = [*descriptors, *([-1] * (max(program.slot_count, FIRST_SAVED_SLOT) - len(descriptors)))]
-    slots[REPORT_INDEX], slots[GATE_INDEX] = report_write, barrier_read
+    slots[REPORT_INDEX], slots[BARRIER_INDEX] = report_write, barrier_read
     failure = ctypes.create_string_buffer(FAILURE.size)
     failure_address = ctypes.addressof(failure)
     barrier_byte = ctypes.create_string_buffer(1)

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from pyswarm.agent_runtime.kernel.numbers import SYS
 from pyswarm.agent_runtime.kernel.program_format import (
+    BARRIER_INDEX,
     EXPECTED,
     FIRST_SAVED_SLOT,
-    GATE_INDEX,
     HEADER,
     MAGIC,
     NO_SLOT,
@@ -41,7 +41,7 @@ class Slot:
 REPORT_SLOT = Slot(REPORT_INDEX)
 """Holds the pipe on which a failure is reported; a program may move it."""
 
-GATE_SLOT = Slot(GATE_INDEX)
+BARRIER_SLOT = Slot(BARRIER_INDEX)
 """Holds the start barrier's pipe, through which the parent releases the child. EOF means that it never will."""
 
 Argument = int | Data | Slot

@@ -23,7 +23,7 @@ VERSION = 2
 NO_SLOT = 0xFFFF
 FIRST_SAVED_SLOT = 256
 """Above the number of descriptors that one message can carry."""
-REPORT_INDEX, GATE_INDEX = FIRST_SAVED_SLOT - 1, FIRST_SAVED_SLOT - 2
+REPORT_INDEX, BARRIER_INDEX = FIRST_SAVED_SLOT - 1, FIRST_SAVED_SLOT - 2
 HEADER = struct.Struct("=7I")
 OPERATION = struct.Struct("=iHH6sH6q12s")
 EXPECTED = struct.Struct("=6H")

@@ -186,7 +186,7 @@ class _Creator:
         initial_mounts = HostMounts(None if self.options.pivot else kernel_mounts_outside(rootfs))
         program = compile_container(
             spec, handover, initial_mounts, seccomp=seccomp_filter(self.spec.linux.seccomp, self.root.filters),
-            is_directory=frozenset(opened.directories), new_keyring=self.options.new_keyring,
+            directory_mounts=frozenset(opened.directories), new_keyring=self.options.new_keyring,
             preserved=self.options.preserved,
         )  # fmt: skip
         os.chdir(self.container.rootfs)
@@ -199,7 +199,7 @@ class _Creator:
         set_id_maps_and_oom_score(child, spec)
         chown_standard_streams(host_id_of(spec.process.user.uid, spec.linux.uid_mappings))
         container = msgspec.structs.replace(self.container, pid=child.pid, start_ticks=child.start_ticks)
-        os.write(child.gate, b"1")
+        os.write(child.barrier, b"1")
         steps = steps_of(program)
         synchronize(sync, report, steps, spec.process, {
             HOOKS: lambda: self._run_hooks(container, child),

@@ -205,8 +205,8 @@ def _join(
     child_end.close()
     child_pidfd = close_later(os.pidfd_open(child.pid))
     set_oom_score(child.pid, process)
-    os.write(child.gate, b"1")
-    os.close(child.gate)
+    os.write(child.barrier, b"1")
+    os.close(child.barrier)
 
     def take_terminal() -> None:
         master = terminal.fetch(child_pidfd)

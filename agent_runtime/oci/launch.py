@@ -44,7 +44,7 @@ class Child:
     pid: int
     start_ticks: int
     pidfd: int
-    gate: int
+    barrier: int
 
 
 def clone(
@@ -71,10 +71,10 @@ def clone(
             shares_memory=False,
         )
     os.close(child.report)
-    stack.callback(os.close, child.gate)
+    stack.callback(os.close, child.barrier)
     pidfd = os.pidfd_open(child.pid)
     stack.callback(os.close, pidfd)
-    return Child(child.pid, start_ticks(child.pid) or 0, pidfd, child.gate)
+    return Child(child.pid, start_ticks(child.pid) or 0, pidfd, child.barrier)
 
 
 def _time_namespace(spec: Spec) -> ExitStack:

@@ -16,7 +16,7 @@ from pyswarm.proto.errors import FailedPrecondition
 FREEZE_SECONDS_MAX: Final = 2.0
 _ATTEMPTS = 3
 
-Frozen = Callable[[Collection[str]], AbstractAsyncContextManager[Freeze]]
+FreezeFactory = Callable[[Collection[str]], AbstractAsyncContextManager[Freeze]]
 
 
 class _Snapshot(NamedTuple):
@@ -33,7 +33,7 @@ class _Snapshot(NamedTuple):
 class Snapshotter:
     """Takes snapshots. `frozen` is the context manager that pauses the volumes' containers (`VolumeFreezer.frozen`)."""
 
-    def __init__(self, pool: Pool, frozen: Frozen, *, freeze_seconds_max: float = FREEZE_SECONDS_MAX) -> None:
+    def __init__(self, pool: Pool, frozen: FreezeFactory, *, freeze_seconds_max: float = FREEZE_SECONDS_MAX) -> None:
         self._pool = pool
         self._frozen = frozen
         self._freeze_seconds_max = freeze_seconds_max

@@ -62,7 +62,7 @@ class ContainerCaps:
         """Whether containers outside the parent cgroup share the caps, so that the limits have to follow usage."""
         return self.cgroup_count > 1 or bool(self._cgroups.paths.known)
 
-    def cap_new(self, container_id: str) -> None:
+    def cap_new_container(self, container_id: str) -> None:
         """Cap a container outside the parent cgroup before it starts. `enforce` refines the limit. Raises OSError."""
         capped_cgroup = self._capped_cgroup_of(self._cgroups.path_of(container_id))
         for controller in self._controllers:

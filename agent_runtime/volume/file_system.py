@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.agent_runtime.bundle import mount_options
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.common.specs.volume_options import binds
+from pyswarm.common.specs.volume_options import is_bind_volume
 
 _NFS: Final = frozenset({"nfs", "nfs4"})
 _CIFS: Final = frozenset({"cifs", "smb3"})
@@ -48,7 +48,7 @@ def file_system_of(options: Mapping[str, str], address_of: Callable[[str], str])
     kind, source = options["type"], options["device"]
     parsed = mount_options.parse(_split(options.get("o", ""), is_cifs=kind in _CIFS))
     attributes = parsed.attributes.set
-    if binds(options):
+    if is_bind_volume(options):
         return FileSystem("", source, attributes=attributes, recursive="rbind" in parsed.own)
     data = [option for option in parsed.data if option not in _FSTAB_ONLY and not option.startswith(("x-", "comment="))]
     if kind in _NFS | _CIFS:

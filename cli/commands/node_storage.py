@@ -13,7 +13,7 @@ from pyswarm.cli.client.node_storage import query_nodes
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.shared import echo_each_failure, echo_list, echo_warnings, parse_filters
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.table import natural, render_list
+from pyswarm.cli.view.table import natural_key, render_list
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.cli.view.volumes.node_storage import (
     NODE_TOTALS_COLUMNS,
@@ -76,7 +76,7 @@ def show_disk_usage_of_nodes(settings: Settings, filter_texts: Sequence[str], *,
 async def _query(settings: Settings, filters: Filters, *, totals: bool = False, volume_sizes: bool = False) -> _Results:
     async with connect(settings) as client:
         selected = [await client.node(name) for name in filters.values("node")] or _native_nodes(await client.nodes())
-        nodes = {node.id: node for node in sorted(selected, key=lambda node: natural(node_name(node)))}
+        nodes = {node.id: node for node in sorted(selected, key=lambda node: natural_key(node_name(node)))}
         reports, failures = await query_nodes(client.channel, list(nodes), totals=totals, volume_sizes=volume_sizes)
     return _Results(
         [(node, reports[id]) for id, node in nodes.items() if id in reports],
@@ -92,7 +92,7 @@ async def _managed_volumes(settings: Settings) -> tuple[Sequence[VolumeReport], 
 
 
 def _native_nodes(nodes: Sequence[Node]) -> list[Node]:
-    if skipped := sorted((node_name(node) for node in nodes if node.description.runtime), key=natural):
+    if skipped := sorted((node_name(node) for node in nodes if node.description.runtime), key=natural_key):
         echo_warnings([f"nodes that use Docker Engine are not listed: {', '.join(skipped)}. Use `docker` on them."])
     return [node for node in nodes if not node.description.runtime]
 

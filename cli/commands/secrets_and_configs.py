@@ -24,7 +24,7 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.progress.follow import goal_before
+from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.secrets_and_configs import (
     CONFIG_COLUMNS,
@@ -182,7 +182,7 @@ def add_version_commands(group: click.Group, kind: str) -> None:
 async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
         names_by_id = {} if detach else {row.service.id: row.service.spec.name for row in await client.services()}
-        goals_by_id = {id: await goal_before(client, id, service) for id, service in names_by_id.items()}
+        goals_by_id = {id: await prepare_goal(client, id, service) for id, service in names_by_id.items()}
         response = await client.rotate_payload(kind, name, data)
         if not response.is_new:
             click.echo(f"{response.name}: the content is unchanged; no new version was created")

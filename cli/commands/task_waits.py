@@ -67,9 +67,9 @@ async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Rep
             return WorkInProgress()
         return await _pending_placements(client, node_id, report) or _volumes_left(moves, node_id)
 
-    await wait_until(client, remaining_work, kinds=("task", "node"), should_poll=moves.may_start)
+    await wait_until(client, remaining_work, kinds=("task", "node"), should_poll=moves.has_volumes)
     if not is_down:  # the tasks of a node that is down were replaced regardless of the drain
-        await wait_until(client, remaining_placement, kinds=("task", "node"), should_poll=moves.may_start)
+        await wait_until(client, remaining_placement, kinds=("task", "node"), should_poll=moves.has_volumes)
 
 
 async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, notify: Report) -> None:
@@ -105,7 +105,7 @@ async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, no
             )
         return None
 
-    await wait_until(client, remaining_work, kinds=("task",), should_poll=moves.may_start)
+    await wait_until(client, remaining_work, kinds=("task",), should_poll=moves.has_volumes)
 
 
 async def wait_until_stopped(client: ControlClient, task_ids: Sequence[str], *, notify: Report) -> None:

@@ -36,7 +36,7 @@ _UNSET_REMEDY = "Set it in the environment, or in a file: --env-file .env."
 _NESTING_MAX = 16
 
 
-class UnreadVariables(Struct, frozen=True):
+class IgnoredDotEnv(Struct, frozen=True):
     """The variables of a `.env` file that Docker Compose would read, but pyswarm ignores. Used only for warnings."""
 
     file: str = ""
@@ -62,7 +62,7 @@ class Interpolation:
         self._added_characters = 0
         self._plain_dollars = 0
 
-    def warn(self, unread: UnreadVariables, warnings: Warnings) -> None:
+    def warn(self, unread: IgnoredDotEnv, warnings: Warnings) -> None:
         """Add the warnings about the variables that were replaced so far."""
         for name, location, default in self._defaulted:
             if unread.would_change(name, default):

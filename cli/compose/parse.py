@@ -20,7 +20,7 @@ from pyswarm.cli.compose.document import (
 )
 from pyswarm.cli.compose.endpoints import RestrictedPort, restricted_ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.interpolation import Interpolation, UnreadVariables
+from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
 from pyswarm.cli.compose.known_keys import SERVICE, TOP
 from pyswarm.cli.compose.loader import parse_document
 from pyswarm.cli.compose.merge import merge_tables
@@ -41,7 +41,7 @@ from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
 
-_NO_DOT_ENV = UnreadVariables()
+_NO_DOT_ENV = IgnoredDotEnv()
 
 
 class StackFile(Struct, frozen=True):
@@ -77,7 +77,7 @@ def parse_stack(
     environment: Mapping[str, str],
     read_text: ReadText = _no_file_access,
     folder: str = "",
-    unread: UnreadVariables = _NO_DOT_ENV,
+    unread: IgnoredDotEnv = _NO_DOT_ENV,
 ) -> StackFile:
     """Return the services of `stack` that `files`, as (name, text), describe together.
 
@@ -110,7 +110,7 @@ def _stack_of(
     top: Section,
     stack: str,
     environment: Mapping[str, str],
-    unread: UnreadVariables,
+    unread: IgnoredDotEnv,
     read_text: ReadText,
     folder: str,
     warnings: Warnings,

@@ -45,7 +45,7 @@ class ContextConfig(msgspec.Struct, frozen=True, kw_only=True):
     via: str = ""
 
 
-class Learned(msgspec.Struct, frozen=True, kw_only=True):
+class ContextCache(msgspec.Struct, frozen=True, kw_only=True):
     """The data that the managers last reported. `preferred` is the address of the last manager that answered."""
 
     roots_pem: str = ""
@@ -139,7 +139,7 @@ def create_context(name: str, config: ContextConfig) -> Context:
     return Context(SelectedContext(name), config)
 
 
-def replace_context(old: Context, config: ContextConfig, learned: Learned) -> None:
+def replace_context(old: Context, config: ContextConfig, learned: ContextCache) -> None:
     """Overwrite a stored context. Raises OSError."""
     new = Context(old.selected, config)
     _write(new.learned_file, msgspec.json.encode(learned), Sync.CONTENT)
@@ -210,12 +210,12 @@ def _is_name(name: str) -> bool:
     return _NAME.fullmatch(name) is not None and name.lower() != DEFAULT_CONTEXT
 
 
-def _read_learned(file: Path) -> Learned:
+def _read_learned(file: Path) -> ContextCache:
     """Read the cache. If it is missing or damaged, the data is fetched from the managers again."""
     try:
-        return msgspec.json.decode(file.read_bytes(), type=Learned)
+        return msgspec.json.decode(file.read_bytes(), type=ContextCache)
     except (OSError, ValueError, msgspec.DecodeError):
-        return Learned()
+        return ContextCache()
 
 
 def _write(path: Path, content: bytes, sync: Sync) -> None:

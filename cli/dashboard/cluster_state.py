@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.table import natural
+from pyswarm.cli.view.table import natural_key
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.v1 import overview_pb2 as pb
@@ -41,9 +41,9 @@ def updated(state: ClusterState, response: pb.GetOverviewResponse) -> ClusterSta
             rows[service.id] = ServiceRow(service, status.running, status.desired, status.completed)
     nodes, services = _merged(previous.nodes, new_nodes, removed), _merged(previous.services, rows, removed)
     if any(_hostname(previous.nodes.get(id)) != _hostname(node) for id, node in new_nodes.items()):
-        nodes = dict(sorted(nodes.items(), key=lambda item: (natural(item[1].description.hostname), item[0])))
+        nodes = dict(sorted(nodes.items(), key=lambda item: (natural_key(item[1].description.hostname), item[0])))
     if new_services.keys() - previous.services.keys():  # a service is never renamed
-        services = dict(sorted(services.items(), key=lambda item: natural(item[1].service.spec.name)))
+        services = dict(sorted(services.items(), key=lambda item: natural_key(item[1].service.spec.name)))
     return ClusterState(
         response.version,
         nodes,

@@ -24,7 +24,7 @@ class FollowLogs(Struct, frozen=True, tag="logs"):
     target: str
 
 
-class Act(Struct, frozen=True, tag="act"):
+class ActionRequest(Struct, frozen=True, tag="act"):
     """`version` is the object's version that the user saw. It cannot be 0, which would skip the version check."""
 
     name: ActionName
@@ -61,7 +61,7 @@ class ActionResult(Struct, frozen=True, tag="result"):
     is_error: bool = False
 
 
-Incoming = Navigate | FollowLogs | Act
+Incoming = Navigate | FollowLogs | ActionRequest
 Outgoing = PageUpdate | LogUpdate | ActionResult
 
 _decoder: Final[msgspec.json.Decoder[Incoming]] = msgspec.json.Decoder(Incoming)

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.dashboard.actions import write_refusal
-from pyswarm.cli.dashboard.messages import Act
+from pyswarm.cli.dashboard.messages import ActionRequest
 from pyswarm.cli.dashboard.records import Viewer
 from pyswarm.cli.flags.service_spec import scaled
 from pyswarm.common.validation.specs import validate_service_spec
@@ -13,7 +13,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSeque
 from pyswarm.proto.model.states import Availability
 
 
-async def perform(client: ControlClient, viewer: Viewer, action: Act) -> str:
+async def perform(client: ControlClient, viewer: Viewer, action: ActionRequest) -> str:
     """Return a summary with any warnings. Raises SwarmError; OutOfSequence if the object has changed meanwhile."""
     if viewer.is_read_only:  # roles are left to the managers, which also audit their refusals
         raise PermissionDenied(write_refusal(viewer))
@@ -28,7 +28,7 @@ async def perform(client: ControlClient, viewer: Viewer, action: Act) -> str:
         ) from error
 
 
-async def _change_node(client: ControlClient, action: Act) -> str:
+async def _change_node(client: ControlClient, action: ActionRequest) -> str:
     node = replace(await client.node(action.target_id), version=action.version)
     is_drain = action.name == "drain"
     availability = Availability.DRAIN if is_drain else Availability.ACTIVE
@@ -36,7 +36,7 @@ async def _change_node(client: ControlClient, action: Act) -> str:
     return f"{'Draining' if is_drain else 'Activated'} {node.description.hostname or node.id}."
 
 
-async def _change_service(client: ControlClient, action: Act) -> str:
+async def _change_service(client: ControlClient, action: ActionRequest) -> str:
     # Do not use the mirror's copy: this read rejects a spec with fields that this client version would drop.
     service = replace(await client.service(action.target_id), version=action.version)
     spec, name = service.spec, service.spec.name

@@ -11,7 +11,7 @@ from pyswarm.cli.dashboard import pages
 from pyswarm.cli.dashboard.backend import Backend
 from pyswarm.cli.dashboard.logs import LogFollower
 from pyswarm.cli.dashboard.messages import (
-    Act,
+    ActionRequest,
     ActionResult,
     FollowLogs,
     Navigate,
@@ -62,7 +62,7 @@ class Tab:
             if request is None:
                 await self._socket.close(code=WSCloseCode.UNSUPPORTED_DATA)
                 return
-            if isinstance(request, Act):
+            if isinstance(request, ActionRequest):
                 # Not cancelled with the tab or by the next request: the user has confirmed it.
                 actions.create_task(self._act(request))
                 continue
@@ -101,7 +101,7 @@ class Tab:
                 return
             await backend.changed.wait(backend.changed.count, timeout_seconds=seconds_left)
 
-    async def _act(self, action: Act) -> None:
+    async def _act(self, action: ActionRequest) -> None:
         try:
             result = ActionResult(await perform(self._backend.client, self._backend.viewer, action))
         except SwarmError as error:

@@ -60,7 +60,7 @@ def pool_findings(pool: Pool) -> Iterator[Finding]:
         yield Finding("pool", "warning", f"this node's pool for cluster volumes {shortage}", remedy)
     if pool.error:
         yield Finding("pool", "warning", "this node's pool for cluster volumes cannot be used", pool.error)
-    elif pool.volumes and not pool.has_programs:
+    elif pool.volumes and not pool.has_btrfs_progs:
         message = "btrfs-progs is missing, so this node's cluster volumes cannot be moved or replicated"
         yield Finding("pool", "warning", message, "Run `apt install btrfs-progs`.")
     elif pool.volumes and not shortage:

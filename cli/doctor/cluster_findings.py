@@ -35,9 +35,9 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
     yield from findings or [Finding("node", "ok", f"a {node.role}{runtime}" if node.role else "not part of a cluster")]
     if node.role and machine.starts_at_boot is False:
         yield Finding("boot", "warning", "pyswarmd is not enabled at boot", "`systemctl enable pyswarmd`")
-    yield from condition_findings(facts.node, facts.other_nodes)
-    if facts.held_evictions:
-        yield Finding("heartbeats", "error", facts.held_evictions, SILENT_REMEDY)
+    yield from condition_findings(facts.node, facts.peer_conditions)
+    if facts.silent_nodes:
+        yield Finding("heartbeats", "error", facts.silent_nodes, SILENT_REMEDY)
     yield from _address_findings(facts)
     if node.stored_status is not None:
         yield from (Finding("data-path", "error", *problem) for problem in node.stored_status.problems)
@@ -46,11 +46,11 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
             yield Finding("data-path", "warning", message, "Boot the distribution's own kernel.")
 
 
-def condition_findings(node: Node, other_nodes: Iterable[tuple[str, NodeCondition]]) -> Iterator[Finding]:
+def condition_findings(node: Node, peer_conditions: Iterable[tuple[str, NodeCondition]]) -> Iterator[Finding]:
     stored = node.stored_status.conditions if node.stored_status is not None else ()
     by_type = {condition.type: condition for condition in (*reversed(node.conditions), *stored)}
     findings = [Finding("conditions", "error", by_type[type].summary, by_type[type].remedy) for type in sorted(by_type)]
-    for name, condition in other_nodes:
+    for name, condition in peer_conditions:
         findings.append(Finding("conditions", "error", f"node {name}: {condition.summary}", condition.remedy))
     yield from findings or [Finding("conditions", "ok", "no node condition was found")]
 

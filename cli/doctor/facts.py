@@ -43,7 +43,7 @@ class Pool(NamedTuple):
 
     volumes: int = 0
     error: str = ""
-    has_programs: bool = True
+    has_btrfs_progs: bool = True
     usage: PoolUsage = PoolUsage()
 
 
@@ -158,9 +158,9 @@ class Facts(Struct, frozen=True, kw_only=True):
     raft_port: int
     layers_port: int
     manager_probes: tuple[ManagerProbe, ...] = ()
-    other_nodes: tuple[tuple[str, NodeCondition], ...] = ()
+    peer_conditions: tuple[tuple[str, NodeCondition], ...] = ()
     """On a manager: the conditions of the other nodes, each with the node's name."""
-    held_evictions: str = ""
+    silent_nodes: str = ""
     """On a manager: a description of the nodes that are silent but not marked down yet."""
     backups: BackupOverview = BackupOverview()
     """On a manager: the state of the cluster's backups."""

@@ -89,7 +89,7 @@ UPDATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
 )
 
 
-def with_profiles_read(options: Sequence[str], read_text: Callable[[str], str]) -> tuple[str, ...]:
+def inline_seccomp_profiles(options: Sequence[str], read_text: Callable[[str], str]) -> tuple[str, ...]:
     """Return security options with each seccomp profile's content in place of its file name. Read errors propagate."""
     profiles = ((option, parse_security_options([option]).seccomp or "") for option in options)
     return tuple(

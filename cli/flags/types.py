@@ -86,7 +86,7 @@ SWAP = Parsed("bytes", lambda text: -1 if text == "-1" else parse_bytes(text))
 RATIO = Parsed("ratio", _ratio)
 CPUS = Parsed("decimal", parse_nano_cpus)
 COUNT = Parsed("count", _count)
-WHOLE = OOM_SCORE = PRIORITY = Parsed("number", _whole_number)
+INT = OOM_SCORE = PRIORITY = Parsed("number", _whole_number)
 PLACEMENT_STRATEGY = OneOf("strategy", {"spread": PlacementStrategy.SPREAD, "binpack": PlacementStrategy.BINPACK})
 VOLUME_POLICY = OneOf("policy", {"wait": VolumePolicy.WAIT, "empty": VolumePolicy.EMPTY})
 STABLE_SLOTS = OneOf(

@@ -15,7 +15,7 @@ from itertools import filterfalse
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.view.table import natural
+from pyswarm.cli.view.table import natural_key
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem, port_problem
 from pyswarm.common.rules.state_reasons import update_reason
@@ -241,7 +241,7 @@ def _job_slots(service: Service, observation: Observation) -> tuple[Slot, ...]:
         if task.job_iteration == service.job_status.iteration:
             by_slot[slot_name(task, observation)].append(task)
     slots = []
-    for name in sorted(by_slot, key=natural):
+    for name in sorted(by_slot, key=natural_key):
         tasks = sorted(by_slot[name], key=lambda t: (t.created_at, t.id))
         is_done = any(t.state is TaskState.COMPLETE for t in tasks)
         error = next((task_error(t) for t in reversed(tasks) if task_error(t)), "")
@@ -261,7 +261,7 @@ def _slots(service: Service, observation: Observation, goal: Goal, *, is_up_to_d
     for task in observation.tasks:
         by_slot[slot_name(task, observation)].append(task)
     slots = []
-    for name in sorted(by_slot, key=natural):
+    for name in sorted(by_slot, key=natural_key):
         tasks = sorted(by_slot[name], key=lambda t: (t.spec_version, t.created_at, t.id))
         desired = [task for task in tasks if task.is_wanted]
         newest = desired[-1] if desired else tasks[-1]
@@ -373,7 +373,7 @@ def _task_failure(service: Service, observation: Observation, goal: Goal, slots:
         ):
             failures[slot_name(task, observation)].append(task)
     done = {slot.name for slot in slots if slot.is_done}
-    for name in sorted(failures, key=natural):
+    for name in sorted(failures, key=natural_key):
         tasks = failures[name]
         max_failures = 1 if policy.condition is RestartCondition.NONE else FAILURES_MAX
         if policy.max_attempts:

@@ -23,7 +23,7 @@ READ_INTERVAL_SECONDS = 0.1
 """Minimum time between two reads, so that a burst of commits does not become a burst of reads."""
 
 
-async def goal_before(client: ControlClient, service_id: str, name: str, *, is_rollback: bool = False) -> Goal:
+async def prepare_goal(client: ControlClient, service_id: str, name: str, *, is_rollback: bool = False) -> Goal:
     """Return a goal for a request that is about to be made, so that earlier failures and updates are ignored."""
     row = (await client.services([service_id]))[0]
     task_list = await client.tasks(service_ids=[service_id])

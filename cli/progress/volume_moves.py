@@ -27,7 +27,7 @@ class VolumeMoves:
         self._node_names: dict[str, str] = {}
         self._has_checked = False
 
-    def may_start(self) -> bool:
+    def has_volumes(self) -> bool:
         return bool(self.volumes)
 
     async def check(self) -> bool:

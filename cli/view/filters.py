@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from pyswarm.cli.records import ServiceRow, TaskList
-from pyswarm.cli.view.table import natural
+from pyswarm.cli.view.table import natural_key
 from pyswarm.common.docker_api.cluster.list_filters import (
     check_filter_values,
     node_matches,
@@ -17,13 +17,13 @@ from pyswarm.proto.model.objects import Node, Task
 def filter_nodes(nodes: Iterable[Node], filters: Filters) -> list[Node]:
     check_filter_values(filters)
     matching = [node for node in nodes if node_matches(node, filters)]
-    return sorted(matching, key=lambda node: natural(node.description.hostname))
+    return sorted(matching, key=lambda node: natural_key(node.description.hostname))
 
 
 def filter_services(rows: Iterable[ServiceRow], filters: Filters) -> list[ServiceRow]:
     check_filter_values(filters)
     matching = [row for row in rows if service_matches(row.service, filters)]
-    return sorted(matching, key=lambda row: natural(row.service.spec.name))
+    return sorted(matching, key=lambda row: natural_key(row.service.spec.name))
 
 
 def filter_tasks(tasks: TaskList, filters: Filters) -> TaskList:
@@ -37,5 +37,5 @@ def _task_matches(task: Task, tasks: TaskList, filters: Filters) -> bool:
     service, revision = tasks.services.get(task.service_id), tasks.revisions.get(task.revision_id)
     node = tasks.nodes.get(task.node_id)
     node_names = (node.description.hostname, node.spec.name) if node is not None else ()
-    is_on_node = filters.exact("node", *node_names) or filters.begins("node", task.node_id)
+    is_on_node = filters.exact("node", *node_names) or filters.prefix("node", task.node_id)
     return is_on_node and task_matches(task, service, revision, filters, has_equivalent_spec=False, node=node)

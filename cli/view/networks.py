@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from pyswarm.cli.view.table import SHORT_ID, Column, Row, column, natural
+from pyswarm.cli.view.table import SHORT_ID, Column, Row, column, natural_key
 from pyswarm.common.docker_api.cluster.network_json import driver_of, scope_of, with_prefix
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.networks import matching_networks
@@ -25,7 +25,7 @@ TEMPLATE_COLUMNS: tuple[Column, ...] = (column("IPV4", "IPv4"), column("IPV6", "
 
 def filter_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
     """Return the matching networks, sorted by name. Names and ids match by substring, as in Docker."""
-    return sorted(matching_networks(networks, filters, used=used), key=lambda network: natural(network.spec.name))
+    return sorted(matching_networks(networks, filters, used=used), key=lambda network: natural_key(network.spec.name))
 
 
 def network_row(network: Network, *, no_trunc: bool = False) -> Row:

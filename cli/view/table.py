@@ -31,7 +31,7 @@ def column(header: str, key: str) -> Column:
     return Column(header, lambda row: str(row[key]), key)
 
 
-def natural(name: str) -> tuple[Any, ...]:
+def natural_key(name: str) -> tuple[Any, ...]:
     """Sort key that puts web.2 before web.10. Text is always at even indexes, so keys are comparable."""
     return tuple(int(part) if index % 2 else part for index, part in enumerate(_NUMBER.split(name)))
 

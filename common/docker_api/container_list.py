@@ -196,7 +196,7 @@ def _volume(filters: Filters, *_: object) -> _Predicate:
 
 def _network(filters: Filters, *_: object) -> _Predicate:
     return lambda record: any(
-        filters.exact("network", link.network_name) or filters.begins("network", link.network_id)
+        filters.exact("network", link.network_name) or filters.prefix("network", link.network_id)
         for link in record.standalone.links
     )
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.values.container_name import container_name, is_standalone_config
-from pyswarm.common.values.human import ago, length
+from pyswarm.common.values.human import ago, human_duration
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -97,4 +97,4 @@ def status_text(container: pb.Container, state: str, now: float) -> str:
         return "Created" if state == "created" else "Removal In Progress"
     health = container.health.status
     remark = "Paused" if state == "paused" else "health: starting" if health == "starting" else health
-    return f"Up {length(max(0.0, now - container.started_at))}{f' ({remark})' if remark else ''}"
+    return f"Up {human_duration(max(0.0, now - container.started_at))}{f' ({remark})' if remark else ''}"

@@ -64,7 +64,7 @@ def matches_filters(event: Mapping[str, Any], filters: Filters) -> bool:
         and filters.exact("image", actor, image, _without_tag(actor), _without_tag(image))
         and filters.labels(attributes)
         and all(
-            filters.begins(kind, actor, attributes.get("name", "")) for kind in _NAME_FILTERS if kind != "container"
+            filters.prefix(kind, actor, attributes.get("name", "")) for kind in _NAME_FILTERS if kind != "container"
         )
         and _matches_container(actor, attributes, filters)
     )
@@ -72,7 +72,7 @@ def matches_filters(event: Mapping[str, Any], filters: Filters) -> bool:
 
 def _matches_container(actor: str, attributes: Mapping[str, str], filters: Filters) -> bool:
     name = attributes.get("name", "")
-    if filters.begins("container", actor, name):
+    if filters.prefix("container", actor, name):
         return True
     container_id, service_id = attributes.get("pyswarm.task", actor), attributes.get("pyswarm.service", "")
     return any_refers_to(filters.values("container"), named_candidate(container_id, name, service_id=service_id))

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-NOT_RUN: Final = 125
+START_FAILED_STATUS: Final = 125
 _STATUS_BY_PHRASE: Final = {
     "executable file not found": 127,
     "no such file or directory": 127,
@@ -22,4 +22,4 @@ def failed_start(cause: str) -> tuple[str, int]:
     """Return the runtime's `cause` in Docker's wording, and the exit status of `docker run` for it."""
     for ours, docker_phrase in _DOCKER_PHRASES.items():
         cause = cause.replace(ours, docker_phrase)
-    return cause, next((status for phrase, status in _STATUS_BY_PHRASE.items() if phrase in cause), NOT_RUN)
+    return cause, next((status for phrase, status in _STATUS_BY_PHRASE.items() if phrase in cause), START_FAILED_STATUS)

@@ -32,16 +32,16 @@ class Filters:
         """Return whether one of the candidates equals one of the filter's values."""
         return key not in self.by_key or any(candidate in self.by_key[key] for candidate in candidates)
 
-    def begins(self, key: str, *candidates: str) -> bool:
+    def prefix(self, key: str, *candidates: str) -> bool:
         """Whether one of the candidates begins with one of the values."""
         return key not in self.by_key or any(candidate.startswith(self.by_key[key]) for candidate in candidates)
 
-    def part(self, key: str, *candidates: str) -> bool:
+    def substring(self, key: str, *candidates: str) -> bool:
         """Whether one of the values is a substring of one of the candidates."""
         return key not in self.by_key or any(value in text for value in self.by_key[key] for text in candidates)
 
     def pattern(self, key: str, *candidates: str) -> bool:
-        """Like `part`, with values as regular expressions. An invalid one matches only itself, as in Docker."""
+        """Like `substring`, with values as regular expressions. An invalid one matches only itself, as in Docker."""
         return self.exact(key, *candidates) or any(
             _regex_matches(regex, text) for regex in self.by_key[key] for text in candidates
         )

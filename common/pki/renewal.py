@@ -19,7 +19,7 @@ from pyswarm.proto.errors import CLOCK_REMEDY, NotFound, PermissionDenied, Swarm
 
 log = get_logger(__name__)
 
-EARLIEST, LATEST = 0.5, 0.8
+RENEWAL_FRACTION_MIN, RENEWAL_FRACTION_MAX = 0.5, 0.8
 """Renewal starts at a random fraction of the validity period in this range, so that nodes do not all renew at once."""
 
 BACKOFF = Backoff(first_seconds=5.0, cap_seconds=3600.0)
@@ -60,7 +60,7 @@ async def run_renewal(
     """
     forced = renew_now or asyncio.Event()
     while True:
-        schedule = _Schedule(certificate, entropy.uniform(EARLIEST, LATEST), clock)
+        schedule = _Schedule(certificate, entropy.uniform(RENEWAL_FRACTION_MIN, RENEWAL_FRACTION_MAX), clock)
         while not forced.is_set() and not schedule.is_due():
             with suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_SECONDS):

@@ -12,13 +12,13 @@ from pyswarm.common.rules.log_deduplication import with_chunks
 from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 
-HELD_BYTES_MAX = 32 * 1024 * 1024
+BUFFERED_BYTES_MAX = 32 * 1024 * 1024
 _OVERHEAD_BYTES = 500
 """The memory overhead of a buffered message, in addition to its content."""
 
 
 async def in_timestamp_order(
-    messages: AsyncIterator[LogMessage], *, max_buffered_bytes: int = HELD_BYTES_MAX
+    messages: AsyncIterator[LogMessage], *, max_buffered_bytes: int = BUFFERED_BYTES_MAX
 ) -> AsyncIterator[LogMessage]:
     """Yield a finite stream in timestamp order. If the buffer overflows, its earliest lines are yielded early.
 

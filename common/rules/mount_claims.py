@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from typing import Final, NamedTuple
 
-from pyswarm.common.specs.volume_options import LOCAL, binds, is_cluster_mount
+from pyswarm.common.specs.volume_options import LOCAL, is_bind_volume, is_cluster_mount
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType
@@ -137,7 +137,7 @@ def _backing_storage(mount: Mount, name: str, values: Mapping[str, str]) -> tupl
         key = f"plugin {mount.volume.driver} {name}"
     elif not device or options.get("type") in _NODE_FILE_SYSTEMS:
         return None
-    elif binds(options):
+    elif is_bind_volume(options):
         return f"path {_normalized(device)}", Scope.HOST_PATH
     elif device.startswith("/dev/"):
         return f"disk {device}", Scope.NODE

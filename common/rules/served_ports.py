@@ -36,17 +36,18 @@ UNFINISHED_UPDATES: Final = (
 class PortProblem(Struct, frozen=True):
     """A port that some tasks do not serve.
 
-    `unserving` counts those tasks, and `running` all running tasks. `cause` and `remedy` describe the first such task.
+    `not_serving` counts those tasks, and `running` all running tasks. `cause` and `remedy` describe the first such
+    task.
     """
 
     cause: str
     remedy: str
-    unserving: int = 1
+    not_serving: int = 1
     running: int = 1
 
     @property
     def message(self) -> str:
-        return self.cause if self.running == 1 else f"{self.cause} ({self.unserving} of {self.running} tasks)"
+        return self.cause if self.running == 1 else f"{self.cause} ({self.not_serving} of {self.running} tasks)"
 
     @property
     def text(self) -> str:
@@ -66,7 +67,7 @@ def port_problem(service: Service, tasks: Iterable[Task], *, only_port: int = 0)
     serves_udp = any(port.protocol != "tcp" for port in service.ports)
     is_updating = service.update_status.state in UNFINISHED_UPDATES
     targets = routed | published
-    running = unserving = 0
+    running = not_serving = 0
     first: tuple[frozenset[int], Listeners] | None = None
     for task in tasks:
         if task.status.state is not TaskState.RUNNING or not task.is_wanted:
@@ -82,9 +83,9 @@ def port_problem(service: Service, tasks: Iterable[Task], *, only_port: int = 0)
         if only_port:
             unserved &= {only_port}
         if unserved:
-            unserving += 1
+            not_serving += 1
             first = first or (unserved, listeners)
-    return first and PortProblem(describe_unserved(*first), _remedy(*first), unserving, running)
+    return first and PortProblem(describe_unserved(*first), _remedy(*first), not_serving, running)
 
 
 def lost_ports(service: Service, task: Task) -> frozenset[int]:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from pyswarm.common.problems import Problem, caught
+from pyswarm.common.problems import Problem, problems_from
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.proto.model.spec import CronSchedule, Mount, TaskSpec, mounts_of
@@ -59,9 +59,9 @@ def backup_label_problems(mount: Mount) -> Iterator[Problem]:
 
 def policy_problems(policy: BackupPolicy) -> Iterator[Problem]:
     if policy.schedule:
-        yield from caught(lambda text: check_schedule(CronSchedule(text)), policy.schedule)
+        yield from problems_from(lambda text: check_schedule(CronSchedule(text)), policy.schedule)
     if policy.keep:
         # Imported on first use: every client and manager validates specs, and few have backups.
         from pyswarm.common.restic.retention import parse_keep
 
-        yield from caught(parse_keep, policy.keep)
+        yield from problems_from(parse_keep, policy.keep)

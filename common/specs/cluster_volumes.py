@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem, caught, raise_if_any
+from pyswarm.common.problems import Problem, problems_from, raise_if_any
 from pyswarm.common.specs.backup_labels import TARGET_LABEL, policy_problems
 from pyswarm.common.specs.volume_options import CLUSTER as CLUSTER
 from pyswarm.common.specs.volume_options import is_cluster_mount as is_cluster_mount
@@ -210,7 +210,7 @@ def _value_problems(key: str, value: str) -> Iterator[Problem]:
     elif key == "standby-spread" and (" " in value or "=" in value):
         yield Problem(f"standby-spread is {value!r}", "Give only the name of a node label, such as zone.")
     elif key in _PARSERS or key in SNAPSHOT_OPTIONS:
-        for problem in caught(_PARSERS[key], value) if key in _PARSERS else _snapshot_problems(key, value):
+        for problem in problems_from(_PARSERS[key], value) if key in _PARSERS else _snapshot_problems(key, value):
             yield problem._replace(message=f"the option {key}: {problem.message}")
 
 

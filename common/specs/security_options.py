@@ -24,7 +24,7 @@ class SecurityOptions(Struct, frozen=True):
     new_privileges: bool | None = None
     seccomp: str | None = None
     apparmor: str | None = None
-    open_paths: bool | None = None
+    unmask_paths: bool | None = None
     """Whether /proc and /sys have no masked or read-only paths."""
     labels: tuple[str, ...] = ()
 
@@ -34,8 +34,8 @@ class SecurityOptions(Struct, frozen=True):
             confinement = replace(confinement, seccomp=self.seccomp)
         if self.apparmor is not None:
             confinement = replace(confinement, apparmor=self.apparmor)
-        if self.open_paths is not None:
-            confinement = replace(confinement, own_paths=self.open_paths, masked_paths=(), read_only_paths=())
+        if self.unmask_paths is not None:
+            confinement = replace(confinement, own_paths=self.unmask_paths, masked_paths=(), read_only_paths=())
         return confinement
 
 
@@ -51,7 +51,7 @@ def parse_security_options(options: Iterable[str]) -> SecurityOptions:
         elif name == "apparmor" and value:
             parsed = replace(parsed, apparmor="" if value == "docker-default" else value)
         elif name == "systempaths" and value in (UNCONFINED, "confined"):
-            parsed = replace(parsed, open_paths=value == UNCONFINED)
+            parsed = replace(parsed, unmask_paths=value == UNCONFINED)
         elif (name == "label" and value) or (name, value) == ("disable", ""):
             labels.append(value or name)
         else:

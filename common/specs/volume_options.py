@@ -50,7 +50,7 @@ def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem
     if any(key in options for key in _LOCAL_OPTIONS) and not (kind and device):
         yield Problem(f"the volume option {'type' if device else 'device'} is missing", _OPTIONS_REMEDY)
         return
-    is_bind = binds(options)
+    is_bind = is_bind_volume(options)
     if kind in ("nfs", "nfs4") and device.startswith(":") and "addr=" not in options.get("o", ""):
         yield Problem("the volume has no server", "Add o=addr=SERVER, or write device=SERVER:/path.")
     if kind == "none" and not is_bind:
@@ -61,7 +61,7 @@ def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem
         yield Problem(f"the volume's device {device!r} is not an absolute path", "Give the directory's absolute path.")
 
 
-def binds(options: Mapping[str, str]) -> bool:
+def is_bind_volume(options: Mapping[str, str]) -> bool:
     """Whether the volume is a bind mount of an existing host directory."""
     return not _BINDS.isdisjoint(options.get("o", "").split(","))
 

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.common.problems import Problem, caught, negative_problems
+from pyswarm.common.problems import Problem, negative_problems, problems_from
 from pyswarm.common.specs.device_text import are_permissions, is_cdi_name, parse_rule
 from pyswarm.proto.model.confinement import (
     ALL_DEVICES,
@@ -39,7 +39,7 @@ def confinement_problems(confinement: Confinement) -> Iterator[Problem]:
         if device.permissions and not are_permissions(device.permissions):
             yield Problem(f"invalid device mode: {device.permissions}", "Use a combination of r, w and m.")
     for rule in confinement.device_rules:
-        yield from caught(parse_rule, rule)
+        yield from problems_from(parse_rule, rule)
     for request in confinement.device_requests:
         yield from _request_problems(request)
     if confinement.shm_size_bytes < 0:

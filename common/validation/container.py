@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from pyswarm.common.problems import Problem, caught, negative_problems
+from pyswarm.common.problems import Problem, negative_problems, problems_from
 from pyswarm.common.rules.windows import is_drive_path, is_windows_path
 from pyswarm.common.specs.backup_labels import backup_label_problems
 from pyswarm.common.specs.cluster_volumes import cluster_mount_problems, is_cluster_mount
@@ -32,7 +32,7 @@ _HOSTNAME = re.compile(r"(?=.{1,253}$)\w(?:[\w-]{0,61}\w)?(?:\.\w[\w-]{0,62}+)*"
 def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
     """Yield what is wrong with `spec`. Its tuning is validated together with its limits, in `tuning_problems`."""
     if spec.image:
-        yield from caught(parse_reference, spec.image)
+        yield from problems_from(parse_reference, spec.image)
     else:
         yield Problem("the image is missing", "Name the image to run, as in registry:5000/name:tag.", InvalidReference)
     for variable in spec.env:

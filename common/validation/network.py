@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, caught, label_problems, raise_if_any, size_problems
+from pyswarm.common.problems import Problem, label_problems, problems_from, raise_if_any, size_problems
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.values.subnets import HOST_BITS_MIN, AnySubnet, parse_address, parse_subnet, parse_usable_subnet
 from pyswarm.common.values.units import whole_number
@@ -77,7 +77,7 @@ def data_path_problems(spec: ClusterSpec) -> Iterator[Problem]:
         remedy = f"Give one from {DATA_PATH_PORTS[0]} to {DATA_PATH_PORTS[-1]}."
         yield Problem(f"invalid data path port {spec.data_path_port}", remedy)
     for constraint in spec.mesh_nodes:
-        yield from caught(parse_constraint, constraint)
+        yield from problems_from(parse_constraint, constraint)
     size = spec.subnet_size or DEFAULT_SUBNET_SIZE
     if size not in SUBNET_SIZES:
         yield Problem(

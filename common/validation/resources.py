@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, caught, negative_problems
+from pyswarm.common.problems import Problem, negative_problems, problems_from
 from pyswarm.common.specs.generic_resources import parse_reservation
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, ResourceRequirements, Resources
 
@@ -22,7 +22,7 @@ def requirement_problems(requirements: ResourceRequirements) -> Iterator[Problem
         yield Problem("generic resources cannot be limited", "Reserve them instead.")
     kinds = [need.kind for need in requirements.reservations.generic]
     for need in requirements.reservations.generic:
-        yield from caught(parse_reservation, f"{need.kind}={need.name or need.count}")
+        yield from problems_from(parse_reservation, f"{need.kind}={need.name or need.count}")
         if kinds.count(need.kind) > 1:
             yield Problem(f"generic resource {need.kind} is reserved twice", "Reserve the total once.")
 

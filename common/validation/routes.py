@@ -6,7 +6,7 @@ The managers check what depends on the store: that a host is free, and that a ce
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, caught
+from pyswarm.common.problems import Problem, problems_from
 from pyswarm.common.values.routes import (
     ANY_HOST,
     ROUTE_PROTOCOLS,
@@ -64,7 +64,7 @@ def route_problems(route: Route) -> Iterator[Problem]:
     for what, value, normalized in (("host", route.host, host), ("path", route.path, path)):
         if value != normalized:
             yield Problem(f"the {what} {value!r} of a route is not normalized", f"Give it as {normalized!r}.")
-    yield from caught(parse_target_port, str(route.target_port))
+    yield from problems_from(parse_target_port, str(route.target_port))
     label = f"route {format_address(route)}"
     if route.protocol not in ROUTE_PROTOCOLS:
         yield Problem(f"{label}: unknown protocol {route.protocol!r}", "A route's protocol is https or http.")

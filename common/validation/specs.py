@@ -9,7 +9,14 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
 
-from pyswarm.common.problems import Problem, caught, label_problems, negative_problems, raise_if_any, size_problems
+from pyswarm.common.problems import (
+    Problem,
+    label_problems,
+    negative_problems,
+    problems_from,
+    raise_if_any,
+    size_problems,
+)
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.autoscale import autoscale_problems
 from pyswarm.common.specs.canary import canary_problems
@@ -162,11 +169,11 @@ def _restart_problems(policy: RestartPolicy) -> Iterator[Problem]:
 
 def _placement_problems(placement: Placement) -> Iterator[Problem]:
     for constraint in placement.constraints:
-        yield from caught(parse_constraint, constraint)
+        yield from problems_from(parse_constraint, constraint)
     for preference in placement.preferences:
-        yield from caught(parse_preference, preference)
+        yield from problems_from(parse_preference, preference)
     for affinity in placement.affinities:
-        yield from caught(parse_affinity, affinity)
+        yield from problems_from(parse_affinity, affinity)
     yield from _unset_problems("placement strategy", placement.strategy)
     if placement.strategy is PlacementStrategy.BINPACK and placement.preferences:
         yield Problem(

@@ -6,7 +6,7 @@ _MINUTE, _HOUR = 60, 3600
 _DAY_HOURS, _WEEK_HOURS, _MONTH_HOURS, _YEAR_HOURS = 24, 7 * 24, 30 * 24, 365 * 24
 
 
-def length(seconds: float) -> str:
+def human_duration(seconds: float) -> str:
     """Return an approximate duration: `About a minute`, `3 hours`."""
     whole = int(seconds)
     if whole < 1:
@@ -36,7 +36,7 @@ def length(seconds: float) -> str:
 
 def ago(timestamp: float, now: float) -> str:
     """Return how long before `now` the timestamp was. One in the future counts as now."""
-    return f"{length(max(0.0, now - timestamp))} ago"
+    return f"{human_duration(max(0.0, now - timestamp))} ago"
 
 
 def utc_time(moment: float | datetime, *, with_seconds: bool = True) -> str:

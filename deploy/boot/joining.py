@@ -25,7 +25,7 @@ class BootState(Struct, frozen=True):
     was_member: bool = False
     last_signal: str = msgspec.field(default="", name="told")
     """The outcome last reported to the cloud's deployment service: `failure` or `success`."""
-    retired_in: str = msgspec.field(default="", name="retired_in")
+    terminated_boot_id: str = msgspec.field(default="", name="retired_in")
     """The boot id at the time of a termination notice, so that the machine does not rejoin until it reboots."""
 
 

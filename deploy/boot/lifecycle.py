@@ -76,7 +76,7 @@ class Lifecycle:
 
     async def run(self) -> None:
         """Return when the machine has left after a termination notice."""
-        if self.files.read().retired_in == self.files.boot_id:
+        if self.files.read().terminated_boot_id == self.files.boot_id:
             notice = await self._wait_for_notice()
         else:
             waiting, is_node = DeduplicatedLog("waiting"), asyncio.Event()
@@ -157,7 +157,7 @@ class Lifecycle:
         log.warning(
             "termination notice received; leaving the cluster", reason=notice.reason, seconds=round(notice.seconds_left)
         )
-        self.files.write(replace(self.files.read(), retired_in=self.files.boot_id))
+        self.files.write(replace(self.files.read(), terminated_boot_id=self.files.boot_id))
         try:
             if await self._try_step_down(min(STEP_DOWN_SECONDS, max(notice.seconds_left / 2, RETRY_SECONDS))):
                 await self.machine.leave(seconds_left=deadline - now())

@@ -106,7 +106,7 @@ class Control:
                 )
                 job.result = await self._run_build(job, request, frontend_request)
             else:
-                await job.is_over.wait()
+                await job.ended.wait()
         finally:
             job.end()
             self._finished_refs.append(request.Ref)

@@ -18,7 +18,7 @@ class Job:
         self.result = pb.BuildResult()
         self.failure: bytes | None = None
         """The serialized error with which the client ended the job."""
-        self.is_over = asyncio.Event()
+        self.ended = asyncio.Event()
         self._updates: asyncio.Queue[buildkit.StatusResponse] = asyncio.Queue(_QUEUE_SIZE)
         self._changed = asyncio.Event()
         self._has_reader = False
@@ -32,25 +32,25 @@ class Job:
             self._changed.set()
 
     def end(self) -> None:
-        self.is_over.set()
+        self.ended.set()
         self._changed.set()
 
     async def raise_when_ended(self) -> None:
         """Raise once the job has ended. Running this alongside the build cancels the build at that point."""
-        await self.is_over.wait()
+        await self.ended.wait()
         raise FailedPrecondition("the build was canceled", remedy="")
 
     async def follow(self) -> AsyncGenerator[buildkit.StatusResponse, None]:
         """Yield progress until the job ends, merging the queued updates into batches."""
         self._has_reader = True
         try:
-            while not (self.is_over.is_set() and self._updates.empty()):
+            while not (self.ended.is_set() and self._updates.empty()):
                 await self._changed.wait()
                 batch, size = buildkit.StatusResponse(), 0
                 while not self._updates.empty() and size < _BATCH_BYTES:
                     batch.MergeFrom(update := self._updates.get_nowait())
                     size += update.ByteSize()
-                if self._updates.empty() and not self.is_over.is_set():
+                if self._updates.empty() and not self.ended.is_set():
                     self._changed.clear()
                 if size:
                     yield batch

@@ -135,7 +135,7 @@ async def _register_upload(request: Request, name: str) -> Response:
     """The context arrives in a separate request, since clients read no response until they have sent the whole body."""
     state = request.node.buildkit
     with state.uploads.registered(name, request.chunks):
-        await (await state.builds.find(name)).is_over.wait()
+        await (await state.builds.find(name)).ended.wait()
     return empty(200)
 
 

@@ -9,7 +9,7 @@ from typing import Final, NoReturn, TypeVar
 
 from pyswarm.common.docker_api.container_body.limits import limit_warnings, restart_of, tuning_of, updated_limits
 from pyswarm.common.docker_api.container_state import UP, ContainerView
-from pyswarm.common.docker_api.failed_start import NOT_RUN, failed_start
+from pyswarm.common.docker_api.failed_start import START_FAILED_STATUS, failed_start
 from pyswarm.common.rules.kernel_support import warnings_of
 from pyswarm.common.rules.reference_resolution import (
     may_be_shown_id,
@@ -88,7 +88,7 @@ async def start(request: Request) -> Response:
 def _failed_start(error: FailedPrecondition) -> HttpError:
     message, exit_status = failed_start(error.message)
     is_conflict = "paused container" in message or "marked for removal" in message
-    status = 409 if is_conflict else 400 if exit_status != NOT_RUN else 500
+    status = 409 if is_conflict else 400 if exit_status != START_FAILED_STATUS else 500
     return HttpError(status, message, remedy=error.remedy)
 
 

@@ -26,7 +26,7 @@ QUARANTINED_MAX: Final = 16_384
 """An address leaves quarantine once this many others were freed after it. This bounds memory use in a large subnet."""
 
 
-def full_network(task: Task) -> str:
+def full_network_name(task: Task) -> str:
     """Return the name of the full network that a task waits for; "" if there is none."""
     if task.state is not TaskState.PENDING:
         return ""

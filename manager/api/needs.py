@@ -150,7 +150,7 @@ def _node_policy_exclusions(specs: Sequence[ServiceSpec], snapshot: Snapshot) ->
         tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
         current_nodes = {task.node_id for task in tasks if task.desired_state <= TaskState.RUNNING}
         deployed_container = None if deployed is None else deployed.spec.task_template.container_spec
-        fit = policies.fit(spec, deployed_container, current_nodes)
-        if fit.keys:
-            results.append(pb.PassedOver(service=spec.name, keys=fit.keys, warning=fit.warning))
+        keys_to_skip = policies.keys_to_skip(spec, deployed_container, current_nodes)
+        if keys_to_skip.keys:
+            results.append(pb.PassedOver(service=spec.name, keys=keys_to_skip.keys, warning=keys_to_skip.warning))
     return results

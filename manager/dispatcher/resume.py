@@ -26,7 +26,7 @@ def digests_of(changed: AssignmentDiff) -> dict[str, int]:
     return digests
 
 
-def without_held(complete: AssignmentDiff, agent_digests: Mapping[str, int]) -> AssignmentDiff:
+def without_unchanged(complete: AssignmentDiff, agent_digests: Mapping[str, int]) -> AssignmentDiff:
     """Return the difference that gives the `complete` set to an agent that holds the items with these digests."""
     digests = digests_of(complete)
     unchanged = {key for key, digest in digests.items() if agent_digests.get(key) == digest}

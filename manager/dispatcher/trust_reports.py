@@ -15,7 +15,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, NodeTrust, RootCA
 from pyswarm.proto.model.states import Reachability, Role
 
-TURNS_PER_SECOND: Final = 20.0
+RENEWALS_PER_SECOND: Final = 20.0
 """Rate at which agents renew or drop the old root. Each costs two TLS handshakes, a session and two writes."""
 
 HEAD_START_SECONDS: Final = 2.0
@@ -86,7 +86,7 @@ def head_start_seconds(snapshot: Snapshot) -> float:
 
 
 class RenewalSlots:
-    """Gives each node a time slot, at `TURNS_PER_SECOND`. A node that asks again keeps its slot until it has passed."""
+    """Gives each node a time slot, at `RENEWALS_PER_SECOND`. A node that asks again early keeps its slot."""
 
     def __init__(self) -> None:
         self._slot_at: dict[str, float] = {}
@@ -98,5 +98,5 @@ class RenewalSlots:
         slot_at = self._slot_at.get(node_id)
         if slot_at is None or slot_at < now:
             slot_at = self._slot_at[node_id] = max(self._next_at, now + at_least_seconds)
-            self._next_at = slot_at + 1 / TURNS_PER_SECOND
+            self._next_at = slot_at + 1 / RENEWALS_PER_SECOND
         return slot_at - now

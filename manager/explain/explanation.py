@@ -15,7 +15,7 @@ from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.cron import next_run_time
-from pyswarm.manager.allocator.addresses import full_network
+from pyswarm.manager.allocator.addresses import full_network_name
 from pyswarm.manager.explain.autoscaling import autoscaling_of_service
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
 from pyswarm.manager.explain.history import Commits, HistoryStep, enum_text, histories_of, history_of, update_step_text
@@ -182,8 +182,8 @@ def explain_service(
         groups = (
             volume_node_groups(snapshot, revision, volume_nodes) if volume_nodes else node_groups(snapshot, revision)
         )
-        has_no_node = service.spec.mode.is_per_node and NodeSupport(snapshot, service).has_no_node
-        if waiting or has_no_node:
+        has_no_suitable_node = service.spec.mode.is_per_node and NodeSupport(snapshot, service).has_no_suitable_node
+        if waiting or has_no_suitable_node:
             advice += (
                 data_remedies(snapshot, revision, volume_nodes)
                 if volume_nodes
@@ -206,7 +206,7 @@ def explain_service(
         name = task_name(snapshot, task)
         steps += [HistoryStep(s.index, s.at, f"{name} {s.what}", s.cause) for s in histories[task.id]]
     steps.sort(key=lambda step: (step.index, step.at))
-    unserved = f", but a port is not served by {ports.unserving}" if (ports := port_problem(service, tasks)) else ""
+    unserved = f", but a port is not served by {ports.not_serving}" if (ports := port_problem(service, tasks)) else ""
     return Explanation(
         kind="service",
         id=service.id,
@@ -354,7 +354,7 @@ def _refusal_fact(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) 
         return ""
     verdicts = verdicts_on(table.infos[node.id], revision, affinity_filter_for(snapshot, revision, table))
     refusals = ", ".join(f"{v.filter} ({v.refusal})" for v in verdicts if v.refusal)
-    if not refusals and full_network(task):
+    if not refusals and full_network_name(task):
         return f"{task_name(snapshot, task)} could run here, but {task.status.err}"
     return f"{task_name(snapshot, task)} waits for a node; " + (
         f"refused here by {refusals}" if refusals else "it could run here"

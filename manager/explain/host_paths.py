@@ -13,7 +13,7 @@ from msgspec import Struct
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.log_settings import JOURNALD, SYSLOG, complete_log_driver_problems, log_settings
 from pyswarm.common.specs.privileges import task_privileges
-from pyswarm.common.specs.volume_options import LOCAL, PLUGIN_SOCKETS, binds, is_cluster_mount
+from pyswarm.common.specs.volume_options import LOCAL, PLUGIN_SOCKETS, is_bind_volume, is_cluster_mount
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.log_address import JOURNAL_SOCKET, SYSLOG_SOCKETS
 from pyswarm.manager.scheduler.filters import CONSTRAINTS, PLATFORM, PRIVILEGES
@@ -128,7 +128,7 @@ def _mount_path(mount: Mount) -> RequiredPath | None:
             (socket,), f"the socket of the volume plugin {driver}", "Install the plugin there and start it."
         )
     device = options.get("device", "")
-    if binds(options) or device.startswith("/dev/"):
+    if is_bind_volume(options) or device.startswith("/dev/"):
         return RequiredPath((device,), f"the device of the volume on {mount.target}", remedy)
     return None
 

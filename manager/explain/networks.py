@@ -12,12 +12,12 @@ from msgspec import Struct
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.served_ports import lost_port_problem, port_problem
 from pyswarm.common.values.network_address import derive_ipv6
-from pyswarm.manager.allocator.addresses import full_network
+from pyswarm.manager.allocator.addresses import full_network_name
 from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY
 from pyswarm.manager.allocator.network_usage import networks_of, tasks_on
 from pyswarm.manager.store.kinds import addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.network_support import NetworkRequirement, stored_ids, why_unsupported
+from pyswarm.manager.tasks.network_support import NetworkRequirement, addressed_network_ids, why_unsupported
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.objects import Attachment, Network, Node, Service, Task
 from pyswarm.proto.model.spec import TaskSpec
@@ -41,7 +41,7 @@ def networks_of_task(snapshot: Snapshot, task: Task) -> Findings:
     if revision is None:
         return Findings()
     template, verb = revision.task_template, "was on" if task.state.is_terminal else "on"
-    addresses = dict(zip(stored_ids(template.networks), task.addresses, strict=False))
+    addresses = dict(zip(addressed_network_ids(template.networks), task.addresses, strict=False))
     facts = [
         f"{verb} network {n.network_name}{_ip_text(snapshot, n.network_id, addresses.get(n.network_id, ''), 'at')}"
         for n in template.networks
@@ -74,7 +74,7 @@ def networks_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[Ta
     nodes: Iterable[Node | None] = ()
     if any(port.publish_mode is PublishMode.INGRESS for port in service.ports):
         nodes = snapshot.nodes()  # any of them may take its connections
-    elif stored_ids(template.networks):
+    elif addressed_network_ids(template.networks):
         nodes = map(snapshot.node, sorted({task.node_id for task in tasks if task.is_live}))
     return (
         _unserved_ports(service, tasks)
@@ -119,7 +119,7 @@ def _ip_text(snapshot: Snapshot, network_id: str, address: str, prefix: str) -> 
 
 def _full_networks(snapshot: Snapshot, template: TaskSpec, tasks: Sequence[Task]) -> Findings:
     """Describe what uses the addresses of the full networks that these tasks wait for."""
-    names = {full_network(task) for task in tasks if task.is_live}
+    names = {full_network_name(task) for task in tasks if task.is_live}
     findings = Findings()
     for network in networks_of(snapshot, template):
         if network.spec.name in names:

@@ -64,7 +64,9 @@ class NodePolicies:
         hint = f" Or change its constraints: it could run on {_names(elsewhere)}." if elsewhere else ""
         return [f"service {spec.name} will wait for a node: {advice}{hint}"]
 
-    def fit(self, spec: ServiceSpec, deployed: ContainerSpec | None, node_ids: Collection[str] = ()) -> SkippedKeys:
+    def keys_to_skip(
+        self, spec: ServiceSpec, deployed: ContainerSpec | None, node_ids: Collection[str] = ()
+    ) -> SkippedKeys:
         """Return which of the keys that earlier releases ignored must still be skipped to keep the service running.
 
         A key that the service already has is never skipped, even if a node has since forbidden it. A service with

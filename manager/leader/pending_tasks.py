@@ -32,13 +32,13 @@ TaskQueue = dict[str, None]
 
 
 class PendingTasks:
-    """The node table and the pending tasks. Those in `fresh` are to be scheduled; the others were rejected."""
+    """The node table and the pending tasks. Those in `to_schedule` are to be scheduled; the others were rejected."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self.table = NodeTable(snapshot)
         self._waiting = _by_age(snapshot)
         """The pending tasks as of the last processed commit."""
-        self.fresh: TaskQueue = dict.fromkeys(self._waiting)
+        self.to_schedule: TaskQueue = dict.fromkeys(self._waiting)
         self._queues: defaultdict[object, TaskQueue] = defaultdict(dict)
         """Rejected tasks, by their placement requirements."""
         self._bound: defaultdict[str, TaskQueue] = defaultdict(dict)
@@ -60,16 +60,16 @@ class PendingTasks:
         may_have_capacity = self._queues and (self._freed_nodes or self._have_nodes_changed)
         may_meet_affinity = self._may_affect_affinity and self._affinity_queues
         has_woken = self.table.addresses.has_freed_addresses or self.table.writers.has_woken
-        return not (self.fresh or may_have_capacity or may_meet_affinity or has_woken)
+        return not (self.to_schedule or may_have_capacity or may_meet_affinity or has_woken)
 
     def take(self, limit: int, snapshot: Snapshot) -> list[Task]:
         """Return up to `limit` tasks to schedule, those that have waited longest first."""
         self._retry_queues(snapshot)
-        self.fresh.update(dict.fromkeys(self.table.addresses.dequeue_ready(snapshot)))
-        self.fresh.update(self.table.writers.take_woken())
-        ids = list(islice(self.fresh, limit))
+        self.to_schedule.update(dict.fromkeys(self.table.addresses.dequeue_ready(snapshot)))
+        self.to_schedule.update(self.table.writers.take_woken())
+        ids = list(islice(self.to_schedule, limit))
         for id in ids:
-            del self.fresh[id]
+            del self.to_schedule[id]
         waiting, booked = self._waiting, self.table.booked
         return [task for id in ids if (task := waiting.get(id)) is not None and id not in booked]
 
@@ -112,7 +112,7 @@ class PendingTasks:
         tasks = [change.object for change in changes if isinstance(change, Update) and isinstance(change.object, Task)]
         self.table.roll_back(tasks)
         for task in tasks:
-            self.fresh[task.id] = None
+            self.to_schedule[task.id] = None
             if task.state is TaskState.ASSIGNED:
                 # The task may be gone by now, and others may have been rejected because of its booking.
                 self._freed_nodes.add(task.node_id)
@@ -149,7 +149,9 @@ class PendingTasks:
                 if isinstance(subject, Service) and isinstance(old, Service):
                     self._on_service_changed(old, subject)
                 elif isinstance(subject, Network) and isinstance(old, Network) and old.spec != subject.spec:
-                    self.fresh.update(dict.fromkeys(self._waiting))  # its tasks may no longer need encryption support
+                    self.to_schedule.update(
+                        dict.fromkeys(self._waiting)
+                    )  # its tasks may no longer need encryption support
                 elif isinstance(subject, ManagedVolume | VolumeOperation):
                     self._retry_tasks_with_data(commit.snapshot)
 
@@ -161,12 +163,12 @@ class PendingTasks:
                 revision = snapshot.revision_of(task)
                 has_data[task.revision_id] = revision is not None and follows_volumes(revision.task_template)
             if has_data[task.revision_id]:
-                self.fresh[id] = None
+                self.to_schedule[id] = None
 
     def _on_service_changed(self, old: Service, new: Service) -> None:
         self._may_affect_affinity |= old.spec.labels != new.spec.labels
         if old.spec.volume_policy is not new.spec.volume_policy:
-            self.fresh.update({id: None for id, task in self._waiting.items() if task.service_id == new.id})
+            self.to_schedule.update({id: None for id, task in self._waiting.items() if task.service_id == new.id})
 
     def _on_task_changed(self, old: Task | None, new: Task | None, id: str, snapshot: Snapshot) -> None:
         self.table.task_changed(old, new, snapshot)
@@ -174,14 +176,14 @@ class PendingTasks:
             self._waiting.pop(id, None)
         else:
             if id not in self._waiting or (old is not None and old.spec_version != new.spec_version):
-                self.fresh[id] = None
+                self.to_schedule[id] = None
             self._waiting[id] = new
         if (new is None or not holds_resources(new)) and old is not None and holds_resources(old):
             self._freed_nodes.add(old.node_id)
             self._retry_bound(old.node_id)
 
     def _retry_bound(self, node_id: str) -> None:
-        self.fresh.update(self._bound.pop(node_id, {}))
+        self.to_schedule.update(self._bound.pop(node_id, {}))
 
     def _queue_key(self, task: Task, snapshot: Snapshot) -> object:
         revision = snapshot.revision_of(task)
@@ -224,13 +226,13 @@ class PendingTasks:
 
     def _retry_all(self) -> None:
         for queue in self._queues.values():
-            self.fresh.update(queue)
+            self.to_schedule.update(queue)
         self._queues.clear()
         self._reasons.clear()
         self._affinity_queues.clear()
 
     def _release(self, key: object, count: int) -> None:
-        """Move up to `count` tasks from a queue to `fresh`."""
+        """Move up to `count` tasks from a queue to `to_schedule`."""
         queue = self._queues.get(key)
         if queue is None:
             self._affinity_queues.discard(key)
@@ -239,7 +241,7 @@ class PendingTasks:
             id = next(iter(queue))
             del queue[id]
             if id in self._waiting:
-                self.fresh[id] = None
+                self.to_schedule[id] = None
                 count -= 1
         if not queue:
             del self._queues[key]

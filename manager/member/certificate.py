@@ -72,16 +72,16 @@ class ManagerCertificate:
         if self._keys.needs_renewal:
             # The certificate presented in a renewal stays valid until the next renewal (ca/renewal.py). Renew twice, so
             # that a copy of the exposed certificate cannot be renewed after it expires.
-            await self._rotate(lay_open=True)
-        await self._rotate(lay_open=False)
+            await self._rotate(was_exposed=True)
+        await self._rotate(was_exposed=False)
         log.info("this manager's certificate is renewed")
 
-    async def _rotate(self, *, lay_open: bool) -> None:
+    async def _rotate(self, *, was_exposed: bool) -> None:
         async with self._update_lock:
             current = self.certificates()
             renewed = await request_certificates(self._request, bundle=current.root)
             check_not_older(renewed.certificate, current=current.certificate, bundle=current.root)
-            await self._save(partial(self._keys.save_certificates, renewed, lay_open=lay_open))
+            await self._save(partial(self._keys.save_certificates, renewed, was_exposed=was_exposed))
 
     async def install_bundle(self, bundle: bytes) -> None:
         """Replace the trusted roots, durably. Raises SwarmError, leaving the current ones in place."""
@@ -119,4 +119,4 @@ def adopt_node_certificate(keys: KeyFile, directory: Path) -> None:
     node_certificates = read_certificates(directory)
     if identity_of(node_certificates.certificate).role is not Role.MANAGER:
         raise FailedPrecondition("this manager has no certificate of its own", remedy=RESET_MANAGER_REMEDY)
-    keys.save_certificates(node_certificates, lay_open=True)
+    keys.save_certificates(node_certificates, was_exposed=True)

@@ -92,6 +92,6 @@ def _service_row(
         is_update_paused=service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED),
         is_autoscale_at_max=None if autoscale is None else counts.desired >= autoscale.max_replicas,
         job_succeeded_at=outcomes.succeeded_at(service),
-        tasks_not_serving=problem.unserving if problem else 0,
+        tasks_not_serving=problem.not_serving if problem else 0,
         port_problem=problem.text if problem else "",
     )

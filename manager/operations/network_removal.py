@@ -44,7 +44,7 @@ def remove_network(snapshot: Snapshot, network: Network) -> Plan:
         subject = f"configuration network {name}" if network.spec.config_only else f"network {name}"
         subject += " has active endpoints: it" if use.has_endpoints else ""
         raise FailedPrecondition(f"{subject} is in use by {use.users}", remedy=use.remedy)
-    return Plan(removed_network(snapshot, network), why=f"network {name} was removed")
+    return Plan(network_removal_changes(snapshot, network), why=f"network {name} was removed")
 
 
 def is_used(snapshot: Snapshot, network: Network) -> bool:
@@ -99,12 +99,12 @@ def prune_networks(snapshot: Snapshot, ids: Iterable[str]) -> tuple[Plan, tuple[
         for network in networks
         if network is not None and not network.is_going and not is_used(snapshot, network)
     ]
-    changes = tuple(change for network in unused for change in removed_network(snapshot, network))
+    changes = tuple(change for network in unused for change in network_removal_changes(snapshot, network))
     names = tuple(sorted(network.spec.name for network in unused))
     return Plan(changes, why=f"{len(unused)} networks were pruned" if unused else ""), names
 
 
-def removed_network(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
+def network_removal_changes(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
     """Return the changes that remove a network: immediately, or once its tasks have ended."""
     if _last_task(snapshot, network) is not None:
         return (Update(replace(network, is_going=True)),)

@@ -164,7 +164,7 @@ def _check_backup_targets(snapshot: Snapshot, spec: ServiceSpec, old: Service | 
             )
 
 
-def depends_on_others(spec: ServiceSpec) -> bool:
+def uses_shared_resources(spec: ServiceSpec) -> bool:
     """Whether validating a spec depends on other ports, routes, secrets, configs, networks or cluster volumes."""
     template = spec.task_template
     mounts = mounts_of(template)

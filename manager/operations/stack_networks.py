@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from pyswarm.manager.allocator.network_usage import present_networks
-from pyswarm.manager.operations.network_removal import current_use, describe_names, removed_network
+from pyswarm.manager.operations.network_removal import current_use, describe_names, network_removal_changes
 from pyswarm.manager.operations.networks import NetworkStep, differing_fields, new_networks, with_config_network
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.routes.writes import as_requested
@@ -46,7 +46,7 @@ def apply_networks(
     ]
 
 
-def check_keeps_networks(snapshot: Snapshot, stack: str, requested: Sequence[ServiceSpec]) -> None:
+def check_no_implicit_detach(snapshot: Snapshot, stack: str, requested: Sequence[ServiceSpec]) -> None:
     """Raise FailedPrecondition for a service that would lose its networks because an older client sends none."""
     deployed = (snapshot.service_by_name(request.name) for request in requested if not request.task_template.networks)
     if detached := [
@@ -64,7 +64,7 @@ def drop_networks(snapshot: Snapshot, networks: Iterable[Network]) -> list[Netwo
     return [
         NetworkStep(network, "kept", warnings=(f"network {network.spec.name} stays: it is in use by {use.users}",))
         if (use := current_use(snapshot, network)) is not None
-        else NetworkStep(network, "removed", removed_network(snapshot, network))
+        else NetworkStep(network, "removed", network_removal_changes(snapshot, network))
         for network in networks
     ]
 

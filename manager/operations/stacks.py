@@ -33,7 +33,7 @@ from pyswarm.manager.operations.services import (
 )
 from pyswarm.manager.operations.stack_networks import (
     apply_networks,
-    check_keeps_networks,
+    check_no_implicit_detach,
     drop_networks,
     networks_of_stack,
 )
@@ -103,7 +103,7 @@ def apply_stack(
         specs = [replace(spec, depends_on=()) for spec in specs]
     specs = [_with_stable_platforms(snapshot, spec) for spec in specs]
     if not leaves_networks:
-        check_keeps_networks(snapshot, name, specs)
+        check_no_implicit_detach(snapshot, name, specs)
     desired = {spec.name.casefold() for spec in specs}
     to_remove = (
         [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in desired] if prune else []

@@ -49,7 +49,7 @@ _UPDATE_STATES: Final = frozenset(
 class Recommendation(Struct, frozen=True):
     at: float
     replicas: int
-    arithmetic: str = ""
+    calculation: str = ""
 
 
 class AutoscaleState(Struct, frozen=True):
@@ -102,7 +102,7 @@ def decide_scale(
     needs = _needs(service, load, state.history, seconds_since_change=monotonic - state.changed_at)
     largest = max(needs, key=attrgetter("replicas"), default=Need(current, ""))
     assumed = f", plus {_replicas(load.unmeasured)} not measured yet" if load.unmeasured and needs else ""
-    newest = Recommendation(monotonic, autoscale.clamp(largest.replicas), largest.arithmetic + assumed)
+    newest = Recommendation(monotonic, autoscale.clamp(largest.replicas), largest.calculation + assumed)
     state = replace(
         state, recommendations=_add_recommendation(state.recommendations, newest, autoscale.scale_down_after_seconds)
     )
@@ -116,7 +116,7 @@ def decide_scale(
     else:
         step = _step_down(service, load, state, monotonic)
 
-    facts = [f"{need.arithmetic}: needs {_replicas(need.replicas)}" for need in needs]
+    facts = [f"{need.calculation}: needs {_replicas(need.replicas)}" for need in needs]
     facts += _unmeasured_facts(load)
     if autoscale.cpu_pressure_percent and load.tasks and all(task.cpu_pressure is None for task in load.tasks):
         facts.append("CPU pressure is not measured: the kernels of its nodes lack PSI")
@@ -174,13 +174,15 @@ def _step_up(service: Service, load: ServiceLoad, need: Need, state: AutoscaleSt
         return _Step(current, "not scaling up while tasks wait for a node")
     limit = min(maximum, max(2 * current, current + STEP_REPLICAS))
     if need.replicas > limit:
-        return _Step(limit, f"{need.arithmetic}; {'the maximum is' if limit == maximum else 'one step allows'} {limit}")
+        return _Step(
+            limit, f"{need.calculation}; {'the maximum is' if limit == maximum else 'one step allows'} {limit}"
+        )
     # Scaling on a lagging mean adds too few replicas, and those then count as idle and hide the remaining load. Waiting
     # for the mean reaches the right count sooner.
     since = monotonic if state.rising_since is None else state.rising_since
     if need.replicas < limit and need.is_rising and monotonic - since < MEAN_SECONDS - PERIOD_SECONDS / 2:
         return _Step(current, "scaling up once the mean has caught up with the rising usage", rising_since=since)
-    return _Step(need.replicas, need.arithmetic)
+    return _Step(need.replicas, need.calculation)
 
 
 def _step_down(service: Service, load: ServiceLoad, state: AutoscaleState, monotonic: float) -> _Step:
@@ -197,7 +199,7 @@ def _step_down(service: Service, load: ServiceLoad, state: AutoscaleState, monot
         return _Step(
             current, f"scaling down in about {format_duration(max(1, round(wait_seconds)))} if usage stays low"
         )
-    reason = highest.arithmetic or newest.arithmetic
+    reason = highest.calculation or newest.calculation
     if highest.replicas > newest.replicas:
         reason += f"; the peak of the last {format_duration(window_seconds)}"
     elif highest.replicas == service.spec.autoscale.min_replicas:

@@ -55,11 +55,11 @@ class ServiceLoad(Struct, frozen=True):
 class Need(Struct, frozen=True):
     """The replica count that one metric needs.
 
-    `arithmetic` describes the calculation for users. `history` is stored if this metric causes a scale-up.
+    `calculation` describes the calculation for users. `history` is stored if this metric causes a scale-up.
     """
 
     replicas: int
-    arithmetic: str
+    calculation: str
     remedy: str = ""
     is_rising: bool = False
     history: StepHistory | None = None
@@ -94,8 +94,8 @@ def cpu_need(spec: ServiceSpec, load: ServiceLoad) -> Need | None:
         return None
     total = load.cpu_cores
     latest = sum([task.cpu_cores if task.latest_cpu_cores is None else task.latest_cpu_cores for task in load.tasks])
-    arithmetic = f"CPU {_cores(total)} cores, target {_cores(target)} each"
-    return Need(_replicas_for(total / target, load), arithmetic, is_rising=latest > total * (1 + TOLERANCE))
+    calculation = f"CPU {_cores(total)} cores, target {_cores(target)} each"
+    return Need(_replicas_for(total / target, load), calculation, is_rising=latest > total * (1 + TOLERANCE))
 
 
 def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
@@ -109,22 +109,22 @@ def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, m
         return None
     total = load.memory_bytes
     replicas = _replicas_for(total / target, load)
-    arithmetic = f"memory {format_bytes(total)}, target {format_bytes(round(target))} each"
+    calculation = f"memory {format_bytes(total)}, target {format_bytes(round(target))} each"
     if replicas <= load.replicas:
-        return Need(replicas, arithmetic)
+        return Need(replicas, calculation)
     if not may_step:
-        return Need(load.replicas, f"{arithmetic}, waiting to see whether the last scaling lowers it")
+        return Need(load.replicas, f"{calculation}, waiting to see whether the last scaling lowers it")
     per_task, before = total // len(load.tasks), history.memory_bytes_per_replica
     futile = history.futile_memory_steps + 1 if before and per_task > before * (1 - _MEMORY_DROP_MIN) else 0
     if futile >= FUTILE_MEMORY_STEPS_MAX:
         return Need(
             load.replicas,
-            f"{arithmetic}, but the last {futile} steps did not lower it from {format_bytes(per_task)} per replica",
+            f"{calculation}, but the last {futile} steps did not lower it from {format_bytes(per_task)} per replica",
             remedy="More replicas do not lower this service's memory. Look for a leak, or raise or remove the target: "
             f"`pyswarm service update --autoscale memory=SIZE {spec.name}`.",
         )
     new_history = replace(history, memory_bytes_per_replica=per_task, futile_memory_steps=futile)
-    return Need(replicas, arithmetic, history=new_history)
+    return Need(replicas, calculation, history=new_history)
 
 
 def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
@@ -139,13 +139,13 @@ def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *,
     if not target or not pressures:
         return None
     total, count = sum(pressures), len(pressures) + load.unmeasured
-    arithmetic = f"CPU pressure {total / len(pressures):.0%}, target {autoscale.cpu_pressure_percent:g}%"
+    calculation = f"CPU pressure {total / len(pressures):.0%}, target {autoscale.cpu_pressure_percent:g}%"
     if may_step and total / count > target * (1 + TOLERANCE):
         nano_cpus = round(load.cpu_cores * NANO_CPUS_PER_CPU)
         new_history = replace(history, pressure_replicas=current, pressure_nano_cpus=nano_cpus)
-        return Need(current + 1, arithmetic, history=new_history)
+        return Need(current + 1, calculation, history=new_history)
     if (total + target * load.unmeasured) / count >= target * (1 - TOLERANCE):
-        return Need(current, arithmetic)
+        return Need(current, calculation)
     # Pressure is not proportional to the load, so it cannot say how many replicas are enough.
     has_other_target = (
         autoscale.nano_cpus or autoscale.cpu_percent or autoscale.memory_bytes or autoscale.memory_percent
@@ -153,8 +153,8 @@ def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *,
     replicas = 1 if has_other_target else max(1, current - 1)
     if history.pressure_replicas >= replicas:
         too_few = history.pressure_replicas
-        return Need(min(current, too_few + 1), f"{arithmetic}, but it was too high with {too_few} at this load")
-    return Need(replicas, arithmetic)
+        return Need(min(current, too_few + 1), f"{calculation}, but it was too high with {too_few} at this load")
+    return Need(replicas, calculation)
 
 
 def without_outdated(history: StepHistory, spec: ServiceSpec, load: ServiceLoad) -> StepHistory:

@@ -279,7 +279,7 @@ class _Pass:
         if node is None or not self._is_eligible(node):
             return False
         # An update that no node supports must stall at its first slot, and not remove the tasks of all nodes.
-        return self._supports(node) or any(map(self._is_up_to_date, slot.live)) or self._supports.has_no_node
+        return self._supports(node) or any(map(self._is_up_to_date, slot.live)) or self._supports.has_no_suitable_node
 
     def _is_up_to_date(self, task: Task) -> bool:
         """Whether a task is assigned to its node and matches the service's spec, apart from placement."""

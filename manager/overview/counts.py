@@ -35,7 +35,7 @@ class TaskCounter:
         outdated = [task for task in tasks if task.spec_version != service.spec_version]
         counts.up_to_date = counts.running - self._count(service.id, outdated).running
         if problem := port_problem(service, tasks):
-            counts.not_serving, counts.port_problem = problem.unserving, problem.message
+            counts.not_serving, counts.port_problem = problem.not_serving, problem.message
         if restarts := restarts_of(service, tasks, self._rights, now=self._now):
             counts.restarts.CopyFrom(max(restarts.values(), key=lambda r: (not r.is_running, r.count)))
         return counts

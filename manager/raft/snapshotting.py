@@ -99,7 +99,7 @@ class Snapshotting:
         if self.job.is_running:
             if grown_by >= 2 * self._settings.snapshot_bytes:
                 # A throttled job can take minutes on a large state, while all new entries stay in memory.
-                self.job.hurry()
+                self.job.unthrottle()
             return
         applied = self.applied_index
         has_many_entries = applied - header.index >= self._settings.snapshot_entries
@@ -119,7 +119,7 @@ class Snapshotting:
         if not self._participation.is_down:
             self._state.bytes_at_snapshot = self._state.journal.bytes
             self._retry_index = 0
-            self._loop.run_in_executor(self._executor, free, self._state.journal.take_covered())
+            self._loop.run_in_executor(self._executor, free, self._state.journal.take_compacted())
             first_index = self._state.journal.first_index
             removal = self._loop.run_in_executor(self._disk, self._state.remove_covered, first_index)
             removal.add_done_callback(self._on_segments_removed)
@@ -140,7 +140,7 @@ class Snapshotting:
     def install(self, header: SnapshotHeader, writer: SnapshotWriter) -> None:
         """Persist a received snapshot and restore the state machine from it, then notify the guard."""
         # The install queues behind any local snapshot in progress, and this member accepts no entries meanwhile.
-        self.job.hurry()
+        self.job.unthrottle()
         self._installing = self._loop.run_in_executor(self._executor, self._state.restore_received, header, writer)
         self._installing.add_done_callback(lambda done: self._on_installed(done, header))
 

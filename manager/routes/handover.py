@@ -105,7 +105,7 @@ def _serves_port(snapshot: Snapshot, service_id: str, port: int) -> bool:
     service = snapshot.service(service_id)
     assert service is not None
     problem = port_problem(service, snapshot.tasks_of_service(service_id), only_port=port)
-    return problem is None or problem.unserving < problem.running
+    return problem is None or problem.not_serving < problem.running
 
 
 def _ready_tasks(snapshot: Snapshot, service_id: str) -> _ReadyTasks:

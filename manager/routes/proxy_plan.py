@@ -8,11 +8,11 @@ from collections.abc import Collection, Iterator, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.operations.network_removal import removed_network
+from pyswarm.manager.operations.network_removal import network_removal_changes
 from pyswarm.manager.operations.secrets import Payload, newest_secret, with_preconditions
 from pyswarm.manager.operations.services import changed_service, created_service, new_service, removed_service
 from pyswarm.manager.orchestrator.slots import NewId
-from pyswarm.manager.orchestrator.updates.in_place import effective_template, with_files_of
+from pyswarm.manager.orchestrator.updates.in_place import effective_template, with_in_place_files
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.routes.checks import check_proxy_can_run
@@ -133,7 +133,7 @@ def _service_changes(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> tu
     assert isinstance(update.object, Service)
     # The previous spec's files are deleted, so there is nothing to roll back to.
     changed = replace(update.object, previous_spec=None)
-    keeps_tasks = with_files_of(service.spec.task_template, spec.task_template) == spec.task_template
+    keeps_tasks = with_in_place_files(service.spec.task_template, spec.task_template) == spec.task_template
     if keeps_tasks and service.update_status.state is UpdateState.PAUSED:
         changed = replace(changed, update_status=service.update_status)  # new files do not repair a broken image
     return (Update(changed), *others, *remove_surplus_replicas(snapshot, changed))
@@ -154,7 +154,7 @@ def _removal(snapshot: Snapshot) -> ProxyPlan:
     service, network = proxy_service(snapshot), snapshot.find(Network, PROXY_NETWORK_ID)
     changes = () if service is None else removed_service(service)
     if network is not None and not network.is_going and not attached_services(snapshot):
-        changes += removed_network(snapshot, network)
+        changes += network_removal_changes(snapshot, network)
     return ProxyPlan(service=changes, cleanup=_cleanup(snapshot, ()))
 
 

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem, caught, negative_problems, raise_if_any, size_problems
+from pyswarm.common.problems import Problem, negative_problems, problems_from, raise_if_any, size_problems
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.manager.routes.certificates.keys import names_outside_local_ca
@@ -116,9 +116,9 @@ def _problems(settings: ProxySpec) -> Iterator[Problem]:
         return
     yield from negative_problems("replicas", settings.replicas)
     for constraint in settings.constraints:
-        yield from caught(parse_constraint, constraint)
+        yield from problems_from(parse_constraint, constraint)
     if settings.image:
-        yield from caught(parse_reference, settings.image)
+        yield from problems_from(parse_reference, settings.image)
     if settings.acme_email and not _EMAIL.fullmatch(settings.acme_email):
         yield Problem(f"{settings.acme_email!r} is not an email address", "Give one address, such as ops@example.com.")
     if settings.acme_directory and not _is_https_url(settings.acme_directory):

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.updates.in_place import with_files_of
+from pyswarm.manager.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.routes.network import (
     PROXY_NETWORK,
     ensure_proxy_network,
@@ -45,7 +45,7 @@ def with_proxy_network_kept(service: Service, spec: ServiceSpec) -> ServiceSpec:
     old, new = without_proxy_network(service.spec).task_template, spec.task_template
     # Other networks or nodes may not allow the proxy's network.
     can_stay = (old.networks, old.placement.constraints) == (new.networks, new.placement.constraints)
-    should_stay = service.spec.endpoint_spec.routes or with_files_of(old, new) == new
+    should_stay = service.spec.endpoint_spec.routes or with_in_place_files(old, new) == new
     return with_proxy_network(spec) if can_stay and should_stay else spec
 
 

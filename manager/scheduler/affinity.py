@@ -104,7 +104,7 @@ def affinity_filter_for(snapshot: Snapshot, revision: Revision, table: NodeTable
     """Return the filter for the affinities and exclusive mounts that apply to a revision, None if there are none."""
     refused: Mapping[str, Mapping[str, int]] = {}
     if table.anti_affinities and (service := snapshot.service(revision.service_id)) is not None:
-        refused = table.anti_affinities.refused_to(service)
+        refused = table.anti_affinities.forbidden_domains(service)
     exclusive = table.writers.filter_for(revision) if mounts_of(revision.task_template) else None
     if not revision.task_template.placement.affinities and not refused and exclusive is None:
         return None

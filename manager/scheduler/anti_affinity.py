@@ -35,7 +35,7 @@ class AntiAffinityIndex:
     def remove(self, node: Node, affinity: str) -> None:
         self._count(node, affinity, -1)
 
-    def refused_to(self, service: Service) -> Mapping[str, Mapping[str, int]]:
+    def forbidden_domains(self, service: Service) -> Mapping[str, Mapping[str, int]]:
         """Return the topology values that anti-affinities forbid to a service, by label ("" for the node itself)."""
         refused: dict[str, Mapping[str, int]] = {}
         for label, value in (("", service.spec.name), *service.spec.labels.items()):

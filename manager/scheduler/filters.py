@@ -16,7 +16,7 @@ from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.specs.privileges import denial_reason, denied_privileges, task_privileges
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.tasks.conditions import severity_of, worst_condition
-from pyswarm.manager.tasks.network_support import need_of, why_unsupported
+from pyswarm.manager.tasks.network_support import network_requirement, why_unsupported
 from pyswarm.manager.tasks.node_support import is_fixed_by_upgrade, missing_features
 from pyswarm.manager.tasks.placement import is_lost, satisfies
 from pyswarm.proto.model.conditions import Severity
@@ -86,7 +86,7 @@ def network_refusal(info: NodeInfo, revision: Revision) -> str:
     if info.node.description.runtime:
         # The missing feature "routes" explains this better than a network that the user never named.
         networks = tuple(network for network in networks if network.network_id != PROXY_NETWORK_ID)
-    return why_unsupported(info.node, need_of(networks, info.encrypted))
+    return why_unsupported(info.node, network_requirement(networks, info.encrypted))
 
 
 def _privileges(info: NodeInfo, revision: Revision) -> bool:

@@ -56,7 +56,7 @@ def place_fast_path(task: Task, revision: Revision, table: NodeTable) -> str:
         or template.container_spec.mounts
         or template.resources.reservations.generic
         or table.anti_affinities
-        or not table.is_untried(revision)
+        or not table.ranks_by_load_only(revision)
     ):
         return ""
     key = ((), platforms, table.requirements_of(revision))
@@ -65,7 +65,7 @@ def place_fast_path(task: Task, revision: Revision, table: NodeTable) -> str:
     if info is None or not has_capacity(info, revision, None):
         return ""
     table.book(task, info, revision)
-    pool.emptiest_took_task()
+    pool.increment_emptiest()
     return info.node.id
 
 

@@ -30,7 +30,7 @@ from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.tasks.conditions import blocking_types
-from pyswarm.manager.tasks.network_support import need_of
+from pyswarm.manager.tasks.network_support import network_requirement
 from pyswarm.manager.tasks.node_support import cluster_image_ids, engine_requirements
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Network, Node, Revision, Task
@@ -101,7 +101,7 @@ class NodeTable:
     def requirements_of(self, revision: Revision) -> Hashable:
         """Return what a revision's networks, privileges and features require of a node: part of every pool's key."""
         template = revision.task_template
-        networks = template.networks and need_of(template.networks, self.encrypted)
+        networks = template.networks and network_requirement(template.networks, self.encrypted)
         features = required_features(revision)
         if self._engine_nodes:
             features += engine_requirements(revision, self._cluster_images)
@@ -290,14 +290,14 @@ class NodeTable:
     def is_current(self, entry: BinpackEntry) -> bool:
         return entry == _packed(self.infos[entry[2]])
 
-    def is_untried(self, revision: Revision) -> bool:
+    def ranks_by_load_only(self, revision: Revision) -> bool:
         """Whether nodes differ only in load for a revision, as is usual when its first task is placed."""
         is_new = revision.service_id not in self.nodes_of_service
         return is_new and not self.penalties.revisions and (not self.failing or revision.id not in self.failing)
 
     def distinct_nodes(self, revision: Revision, now: float) -> set[str]:
         """Return the nodes to rank individually for a revision: those where its service runs or it has failed."""
-        if self.is_untried(revision):
+        if self.ranks_by_load_only(revision):
             return set()
         return {*self.nodes_of_service.get(revision.service_id, ()), *self.failing_nodes(revision.id, now)}
 

@@ -55,7 +55,7 @@ class Pool:
             heapq.heapreplace(heap, count << _INDEX_BITS | entry & _INDEX_MASK)
         return None
 
-    def emptiest_took_task(self) -> None:
+    def increment_emptiest(self) -> None:
         """Count one more task for the node that `emptiest` returned, so the next call need not correct its entry."""
         heapq.heapreplace(self._heap, self._heap[0] + _ONE_TASK)
 

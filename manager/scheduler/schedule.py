@@ -25,7 +25,7 @@ from pyswarm.manager.scheduler.volume_placement import place_by_mounts, scheduli
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.network_support import stored_ids
+from pyswarm.manager.tasks.network_support import addressed_network_ids
 from pyswarm.manager.tasks.transitions import Actor, may_change, observe
 from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
 from pyswarm.proto.model.reasons import Why
@@ -62,7 +62,7 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
             continue
         needs_generic = reservations_of(revision.task_template).generic
         affinity_filter = affinity_filter_for(snapshot, revision, table)
-        networks = stored_ids(references) if (references := revision.task_template.networks) else ()
+        networks = addressed_network_ids(references) if (references := revision.task_template.networks) else ()
         may_be_relocated = mounts_of(revision.task_template) and snapshot.count("volume")
         place = _place_group_with_addresses if networks else _place_group
         for task, node_id, reason in place(snapshot, tasks, revision, table, now, refusals, affinity_filter):

@@ -60,10 +60,10 @@ NO_KEK = Kek()
 
 
 class _StoredCertificates(Struct, frozen=True):
-    """`lay_open` is set if the private key was ever on this disk in plaintext, so that it must be replaced."""
+    """`was_exposed` is set if the private key was ever on this disk in plaintext, so that it must be replaced."""
 
     certificates: Certificates
-    lay_open: bool = field(default=False, name="lay_open")
+    was_exposed: bool = field(default=False, name="lay_open")
 
 
 class _KeyFile(Struct, frozen=True):
@@ -123,7 +123,7 @@ class KeyFile:
     @property
     def needs_renewal(self) -> bool:
         """Whether the certificate should be renewed because its key was once on this disk in plaintext."""
-        return self._keys.own is not None and self._keys.own.lay_open
+        return self._keys.own is not None and self._keys.own.was_exposed
 
     def save(self, data_keys: Sequence[bytes]) -> None:
         """Replace the data keys, wrapped as before. Blocks until they are on disk."""
@@ -131,14 +131,14 @@ class KeyFile:
             needs_rotation = self._keys.needs_rotation and data_keys[-1] == self._keys.data_keys[-1]
             self._store(replace(self._keys, data_keys=tuple(data_keys), needs_rotation=needs_rotation))
 
-    def save_certificates(self, certificates: Certificates, *, lay_open: bool = False) -> None:
+    def save_certificates(self, certificates: Certificates, *, was_exposed: bool = False) -> None:
         """Replace the certificate and its key, wrapped like the rest. Blocking, like `save`.
 
-        Set `lay_open` if the key is or was stored elsewhere on the disk in plaintext.
+        Set `was_exposed` if the key is or was stored elsewhere on the disk in plaintext.
         """
         with self._write_lock:
             self._store(
-                replace(self._keys, own=_StoredCertificates(certificates, lay_open and bool(self._keys.kek.key)))
+                replace(self._keys, own=_StoredCertificates(certificates, was_exposed and bool(self._keys.kek.key)))
             )
 
     def save_bundle(self, bundle: bytes) -> None:
@@ -156,7 +156,7 @@ class KeyFile:
         with self._write_lock:
             keys = self._keys
             was_plaintext = not keys.kek.key
-            own = keys.own and replace(keys.own, lay_open=bool(kek.key) and (keys.own.lay_open or was_plaintext))
+            own = keys.own and replace(keys.own, was_exposed=bool(kek.key) and (keys.own.was_exposed or was_plaintext))
             needs_rotation = bool(kek.key) and (keys.needs_rotation or was_plaintext)
             self._store(replace(keys, kek=kek, needs_rotation=needs_rotation, own=own))
 

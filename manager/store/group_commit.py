@@ -25,7 +25,7 @@ QUIET_SECONDS: Final = 0.016
 arrive in bursts; with 2 ms, an entry would carry only a fifth of them.
 """
 
-GATHERING_SECONDS: Final = 0.1
+BATCH_WINDOW_SECONDS: Final = 0.1
 """How long after one batch the next may collect writes. Sixteen callers need 10 ms to return on an idle machine and 60
 ms on a busy one, where small entries cost the most.
 """
@@ -109,7 +109,7 @@ class GroupCommit:
             if not released.done():
                 self._in_flight += 1
                 released.set_result(None)
-        self._batching_until = now + GATHERING_SECONDS if self._in_flight + late >= BATCH_SIZE_MIN else 0.0
+        self._batching_until = now + BATCH_WINDOW_SECONDS if self._in_flight + late >= BATCH_SIZE_MIN else 0.0
         if self._in_flight:
             self._open_batch()
 

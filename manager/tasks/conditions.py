@@ -6,7 +6,7 @@ The scheduler and the orchestrators share these rules, so that they never disagr
 from collections.abc import Sequence
 
 from pyswarm.common.rules.state_reasons import stop_reason
-from pyswarm.manager.tasks.network_support import NetworkRequirement, need_of
+from pyswarm.manager.tasks.network_support import NetworkRequirement, network_requirement
 from pyswarm.proto.model.conditions import DNS_UNAVAILABLE, NETWORK_UNAVAILABLE, NodeCondition, Severity
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Node, Task
@@ -33,9 +33,11 @@ def severity_of(node: Node, networks: Sequence[NetworkReference]) -> Severity:
 
 def _affects(condition: NodeCondition, networks: Sequence[NetworkReference]) -> bool:
     if condition.type == NETWORK_UNAVAILABLE:
-        return need_of(networks, ()) is not NetworkRequirement.VERSION  # tasks on `host` or `none` need nothing set up
+        return (
+            network_requirement(networks, ()) is not NetworkRequirement.VERSION
+        )  # tasks on `host` or `none` need nothing set up
     if condition.type == DNS_UNAVAILABLE:
-        return need_of(networks, ()) >= NetworkRequirement.OVERLAY
+        return network_requirement(networks, ()) >= NetworkRequirement.OVERLAY
     return True
 
 

@@ -15,7 +15,7 @@ NO_OVERLAY: Final = "no overlay networks"
 ENGINE_NO_OVERLAY: Final = f"{NO_OVERLAY} (it uses Docker Engine: use only the external network bridge)"
 NO_ENCRYPTION: Final = "cannot encrypt (no WireGuard)"
 
-LACKS_CHARACTERS_MAX: Final = 160
+MISSING_TEXT_LENGTH_MAX: Final = 160
 """The maximum length of a node's list of missing features in a message, which is stored with each waiting task."""
 
 
@@ -29,12 +29,12 @@ class NetworkRequirement(IntEnum):
     ENCRYPTION = 3
 
 
-def stored_ids(references: Sequence[NetworkReference]) -> tuple[str, ...]:
+def addressed_network_ids(references: Sequence[NetworkReference]) -> tuple[str, ...]:
     """Return the ids of the networks on which tasks have addresses, in their order."""
     return tuple([ref.network_id for ref in references if ref.network_id not in BUILT_IN])
 
 
-def need_of(references: Sequence[NetworkReference], encrypted: Container[str]) -> NetworkRequirement:
+def network_requirement(references: Sequence[NetworkReference], encrypted: Container[str]) -> NetworkRequirement:
     """Return what these networks require of a node; `encrypted` holds the ids of encrypted networks."""
     need = NetworkRequirement.NOTHING
     for reference in references:
@@ -58,7 +58,7 @@ def why_unsupported(node: Node, need: NetworkRequirement) -> str:
     if need is NetworkRequirement.VERSION:
         return ""
     if not path.has_overlay:
-        return f"{NO_OVERLAY} ({path.lacks[:LACKS_CHARACTERS_MAX]})" if path.lacks else NO_OVERLAY
+        return f"{NO_OVERLAY} ({path.lacks[:MISSING_TEXT_LENGTH_MAX]})" if path.lacks else NO_OVERLAY
     if not node.number:
         return f"{NO_OVERLAY} (it has no number in the data path yet)"
     return NO_ENCRYPTION if need is NetworkRequirement.ENCRYPTION and not path.public_key else ""

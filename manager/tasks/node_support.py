@@ -12,7 +12,7 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, WINDOWS_FEATURE
 from pyswarm.common.rules.engine_features import basic_features
 from pyswarm.common.rules.platforms import admits_platform
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.network_support import need_of, why_unsupported
+from pyswarm.manager.tasks.network_support import network_requirement, why_unsupported
 from pyswarm.manager.tasks.placement import is_eligible
 from pyswarm.proto.model.objects import ClusterImage, Node, Revision, Service
 from pyswarm.proto.model.spec import images_of
@@ -64,16 +64,16 @@ class NodeSupport:
         return result
 
     @cached_property
-    def has_no_node(self) -> bool:
+    def has_no_suitable_node(self) -> bool:
         """Whether none of the nodes that the constraints allow supports the service."""
         constraints = self._revision.task_template.placement.constraints
         return not any(is_eligible(node, constraints) and self(node) for node in self._snapshot.nodes())
 
     @property
     def rejects_all_nodes(self) -> bool:
-        """Like `has_no_node`, but false if the constraints alone exclude all nodes."""
+        """Like `has_no_suitable_node`, but false if the constraints alone exclude all nodes."""
         constraints = self._revision.task_template.placement.constraints
-        return self.has_no_node and any(is_eligible(node, constraints) for node in self._snapshot.nodes())
+        return self.has_no_suitable_node and any(is_eligible(node, constraints) for node in self._snapshot.nodes())
 
     def _is_supported(self, node: Node) -> bool:
         template = self._revision.task_template
@@ -82,4 +82,4 @@ class NodeSupport:
         if not node.description.runtime:
             return WINDOWS_FEATURES.isdisjoint(required_features(self._revision))
         missing = missing_features(node, self._revision, cluster_image_ids(self._snapshot))
-        return not missing and not why_unsupported(node, need_of(template.networks, ()))
+        return not missing and not why_unsupported(node, network_requirement(template.networks, ()))

@@ -17,7 +17,7 @@ from pyswarm.manager.scheduler.volume_locations import has_run
 from pyswarm.manager.scheduler.volume_relocation import data_node, placed_at, relocation_of
 from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.volumes.records import find_record, operation_on, record_for, with_current_node, write_of
+from pyswarm.manager.volumes.records import create_or_update, find_record, operation_on, record_for, with_current_node
 from pyswarm.manager.volumes.sets import nodes_with_volume
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.states import TaskState
@@ -85,7 +85,7 @@ def policy_changes(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], *
         # The task history also covers nodes that the slot has since left, so check where the volume is now.
         for node_id in sorted(unrecorded and unrecorded.intersection(nodes_with_volume(snapshot, name))):
             if operation_on(snapshot, name, node_id) is None:
-                yield write_of(snapshot, with_policy(record_for(snapshot, name, node_id), policy, now=now))
+                yield create_or_update(snapshot, with_policy(record_for(snapshot, name, node_id), policy, now=now))
 
 
 def with_policy(volume: ManagedVolume, policy: BackupPolicy, *, now: float) -> ManagedVolume:

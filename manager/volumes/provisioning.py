@@ -52,7 +52,7 @@ def plan_provisioning(
     new = {volume.name: volume for volume in snapshot.all(ManagedVolume) if is_new(volume)}
     if not new:
         return Plan()
-    if pools is not None and (changes := tuple(hold_changes(snapshot, new.values(), pools, now=now))):
+    if pools is not None and (changes := tuple(creation_delay_changes(snapshot, new.values(), pools, now=now))):
         return Plan(changes, why="new cluster volumes begin or cease to wait for the nodes' pool reports")
     nodes = ClusterNodes(snapshot, available_bytes=available_bytes, used_bytes=used_bytes)
     if changes := tuple(_rolled_back_conversions(snapshot, new, nodes.users)):
@@ -151,7 +151,7 @@ def is_held(volume: ManagedVolume) -> bool:
     return bool(cluster.awaited_node_id or cluster.awaits_reports or cluster.conflict)
 
 
-def hold_changes(
+def creation_delay_changes(
     snapshot: Snapshot, new_volumes: Iterable[ManagedVolume], pools: PoolReports, *, now: float
 ) -> Iterator[Change]:
     """Delay the creation of a volume while a node may have an earlier volume of that name that the store lacks.

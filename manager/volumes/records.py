@@ -43,7 +43,7 @@ def find_record(snapshot: Snapshot, name: str, node_id: str) -> ManagedVolume | 
 
 
 def record_for(snapshot: Snapshot, name: str, node_id: str, known_node_name: str = "") -> ManagedVolume:
-    """Return the volume's record, or a new one that `write_of` will create."""
+    """Return the volume's record, or a new one that `create_or_update` will create."""
     if (record := find_record(snapshot, name, node_id)) is not None:
         return record
     node = snapshot.node(node_id)
@@ -68,7 +68,7 @@ def with_current_node(snapshot: Snapshot, volume: ManagedVolume) -> ManagedVolum
     return volume if node is None else replace(volume, node_id=node.id, node_name=node_name(node))
 
 
-def write_of(snapshot: Snapshot, volume: ManagedVolume) -> Change:
+def create_or_update(snapshot: Snapshot, volume: ManagedVolume) -> Change:
     return Create(volume) if snapshot.find(ManagedVolume, volume.id) is None else Update(volume)
 
 
@@ -117,7 +117,7 @@ def backup_mismatch(volumes: Sequence[ManagedVolume], backup_ids: Sequence[str])
     return f"the same tasks mount {names}, and their latest backups were not made together", remedy
 
 
-def part_of(volume: ManagedVolume) -> OperationVolume:
+def operation_volume(volume: ManagedVolume) -> OperationVolume:
     return OperationVolume(volume.id, volume.name, volume_repository(volume.name, volume.id))
 
 
@@ -129,7 +129,7 @@ def new_operation(kind: OperationKind, id: str, volumes: Sequence[ManagedVolume]
         kind=kind,
         phase=_FIRST_PHASES[kind],
         phase_since=now,
-        volumes=tuple(map(part_of, volumes)),
+        volumes=tuple(map(operation_volume, volumes)),
         source_node_id=volumes[0].node_id,
     )
 
@@ -146,4 +146,4 @@ def start_changes(
 
     Unchanged records are written too, so that two operations that were planned on the same snapshot conflict.
     """
-    return (*(write_of(snapshot, volume) for volume in volumes), Create(operation))
+    return (*(create_or_update(snapshot, volume) for volume in volumes), Create(operation))

@@ -20,7 +20,13 @@ from pyswarm.manager.volumes.cluster.builders import NewId, start_move
 from pyswarm.manager.volumes.cluster.state import matching_snapshots
 from pyswarm.manager.volumes.jobs import MANUAL_BACKUP
 from pyswarm.manager.volumes.policies import labelled_volumes, with_policy
-from pyswarm.manager.volumes.records import new_operation, node_refusal, start_changes, with_comparison, write_of
+from pyswarm.manager.volumes.records import (
+    create_or_update,
+    new_operation,
+    node_refusal,
+    start_changes,
+    with_comparison,
+)
 from pyswarm.manager.volumes.sets import choose_destination, services_using
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import (
@@ -56,7 +62,7 @@ def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, A
     else:
         policy = BackupPolicy() if labelled is None else labelled.policy
     changed = with_policy(volume, policy, now=now)
-    return Plan((write_of(snapshot, changed),), why=f"the backup policy of volume {volume.name} was set")
+    return Plan((create_or_update(snapshot, changed),), why=f"the backup policy of volume {volume.name} was set")
 
 
 def back_up(

@@ -31,7 +31,7 @@ def find_origin(snapshot: Snapshot, volume: ManagedVolume, id: str) -> Origin:
     return _named_origin(snapshot, volume, id) if id else _latest_backup(snapshot, volume)
 
 
-def restored_together(snapshot: Snapshot, volume: ManagedVolume, origin: Origin) -> list[ManagedVolume]:
+def volumes_to_restore(snapshot: Snapshot, volume: ManagedVolume, origin: Origin) -> list[ManagedVolume]:
     """Return the volume, and those of its set whose present data would not match the restored data."""
     others = [vol for vol in lookup.whole_set(snapshot, volume)[1:] if not is_new(vol)]
     if volume.cluster is not None and origin.id and origin.id == volume.cluster.copy_id:

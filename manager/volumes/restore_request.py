@@ -22,8 +22,8 @@ from pyswarm.manager.volumes.cluster.state import (
     is_healthy,
 )
 from pyswarm.manager.volumes.data_sources import SourceKind, data_sources, is_unusable, newer_sources, recovery_remedy
-from pyswarm.manager.volumes.records import new_operation, part_of, start_changes
-from pyswarm.manager.volumes.restore_origins import Origin, find_origin, matching_ids, restored_together
+from pyswarm.manager.volumes.records import new_operation, operation_volume, start_changes
+from pyswarm.manager.volumes.restore_origins import Origin, find_origin, matching_ids, volumes_to_restore
 from pyswarm.manager.volumes.sets import (
     choose_destination,
     mounted_with,
@@ -74,7 +74,7 @@ def _restore(
     if not (id or origin or new_name) and is_unusable(snapshot, volume):
         _check_backup_is_newest(snapshot, volume)
     origin = origin or find_origin(snapshot, volume, id)
-    volumes = [volume] if only or new_name else restored_together(snapshot, volume, origin)
+    volumes = [volume] if only or new_name else volumes_to_restore(snapshot, volume, origin)
     for other in volumes[1:]:
         lookup.check_idle(snapshot, other.name, other.node_id)
     node_id = one_node(snapshot, to_node).id if to_node else origin.node_id
@@ -85,7 +85,8 @@ def _restore(
         )
     why = f"a restore of volume {volume.name} was requested"
     parts = [
-        replace(part_of(vol), backup_id=id) for vol, id in zip(volumes, matching_ids(volumes, origin), strict=True)
+        replace(operation_volume(vol), backup_id=id)
+        for vol, id in zip(volumes, matching_ids(volumes, origin), strict=True)
     ]
     if origin.repository:
         parts[0] = replace(parts[0], repository=origin.repository)

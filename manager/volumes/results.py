@@ -24,7 +24,7 @@ from pyswarm.manager.volumes.phases import (
     is_restore_as_new,
     records_of,
 )
-from pyswarm.manager.volumes.records import backup_mismatch, part_of
+from pyswarm.manager.volumes.records import backup_mismatch, operation_volume
 from pyswarm.manager.volumes.sets import relocated
 from pyswarm.manager.volumes.transitions import RETRY_SECONDS_MAX, destination_conflict
 from pyswarm.proto.codec.messages import from_message
@@ -135,7 +135,7 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
     records = [
         _after_repository_job(snapshot, operation, record, results[volume.name], now)
         for volume, record in records_of(snapshot, operation)
-        if operation.target and volume.repository in ("", part_of(record).repository)
+        if operation.target and volume.repository in ("", operation_volume(record).repository)
     ]
     if operation.phase is OperationPhase.RUNNING:
         return enter(operation, OperationPhase.SUCCEEDED, records, now=now)

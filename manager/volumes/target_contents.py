@@ -105,7 +105,7 @@ def volume_path(path_in_snapshot: str) -> str:
     return path_in_snapshot.removeprefix(_DATA_DIRECTORY).removeprefix("/")
 
 
-def made_together(snapshot: Snapshot, target: str, operation_id: str) -> dict[TargetVolume, str]:
+def backups_of_operation(snapshot: Snapshot, target: str, operation_id: str) -> dict[TargetVolume, str]:
     """Return the id of each volume's backup from one operation, as far as the records list them."""
     return {
         TargetVolume(record.name, record.id): backup.id

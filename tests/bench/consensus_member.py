@@ -254,9 +254,9 @@ class PausablePace(Throttle):
 
     going = threading.Event()
 
-    def rest(self) -> None:
+    def pause_if_due(self) -> None:
         self.going.wait()
-        super().rest()
+        super().pause_if_due()
 
 
 class MemberProcess:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pyswarm.agent_runtime.kernel import executor
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.executor import Child
-from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Program, Slot, Writer
+from pyswarm.agent_runtime.kernel.program import BARRIER_SLOT, REPORT_SLOT, Program, Slot, Writer
 from pyswarm.agent_runtime.kernel.program_format import FAILURE, HEADER, READY, open_how
 
 NATIVE = sys.argv[2:] == ["native"]
@@ -36,8 +36,8 @@ def clone(program: Program, *descriptors: int, pid_namespace: int | None = None)
 
 def let_go(child: Child) -> bytes:
     """Open the gate; return what is reported."""
-    os.write(child.gate, b"1")
-    os.close(child.gate)
+    os.write(child.barrier, b"1")
+    os.close(child.barrier)
     return reported(child)
 
 
@@ -123,7 +123,7 @@ def nothing_happens_before_the_gate_is_opened_nor_when_it_is_closed() -> None:
     child = clone(shell(w, "echo ran"), writer)
     os.close(writer)
     assert select.select([reader, child.report], [], [], 0.1)[0] == []
-    os.close(child.gate)
+    os.close(child.barrier)
     assert reported(child) == b""
     assert ended(child) == 125
     assert os.read(reader, 100) == b""
@@ -132,7 +132,7 @@ def nothing_happens_before_the_gate_is_opened_nor_when_it_is_closed() -> None:
 def waiting_once_more(*descriptors: int, others_from: int = 0) -> Child:
     w = Writer()
     w.call("write", REPORT_SLOT, w.block(READY), 1, label="say so")
-    w.call("read", GATE_SLOT, w.block(bytes(8)), 1, label="wait", min_result=1)
+    w.call("read", BARRIER_SLOT, w.block(bytes(8)), 1, label="wait", min_result=1)
     child = executor.clone(
         shell(w, "exit 4").encode(),
         [*descriptors],
@@ -141,7 +141,7 @@ def waiting_once_more(*descriptors: int, others_from: int = 0) -> Child:
         shares_memory=False,
         others_from=others_from,
     )
-    os.write(child.gate, b"1")
+    os.write(child.barrier, b"1")
     assert os.read(child.report, 8) == READY
     return child
 
@@ -156,7 +156,7 @@ def one_that_waits_at_its_gate_once_more_goes_when_it_is_opened() -> None:
 @case
 def one_that_waits_at_its_gate_once_more_ends_when_it_is_closed() -> None:
     child = waiting_once_more()
-    os.close(child.gate)
+    os.close(child.barrier)
     assert FAILURE.unpack(reported(child)) == (1, errno.EPIPE)
     assert ended(child) == 127
 
@@ -200,7 +200,7 @@ def descriptors_of_others_are_not_copied_for_one_that_waits() -> None:
         assert ended(child) == 4
     assert os.readlink(f"/proc/self/fd/{other}").startswith("pipe:"), "ours is as it was"
     child = waiting_once_more(others_from=others_from)
-    os.close(child.gate)
+    os.close(child.barrier)
     assert FAILURE.unpack(reported(child)) == (1, errno.EPIPE), "no other process holds its gate"
     assert ended(child) == 127
 
@@ -238,7 +238,7 @@ def killing_one_at_its_gate_affects_no_other_process() -> None:
         assert ended(killed) == -9
         assert let_go(other) == b""
         assert ended(other) == 3
-        os.close(killed.gate)
+        os.close(killed.barrier)
         os.close(killed.report)
 
 

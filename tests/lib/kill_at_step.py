@@ -35,7 +35,7 @@ class _Killer:
         self._steps = 0
         self._armed = False
         self._make_calls = calls.make_calls
-        self._release_gate = spawner_protocol.release_gate
+        self._release_gate = spawner_protocol.release_barrier
 
     def on_event(self, event: str, given: tuple[Any, ...]) -> None:
         is_step = self._armed and (event == "open" or event.startswith(_STEPS))
@@ -64,12 +64,12 @@ class _Killer:
         self._steps += len(together)
         return self._make_calls(together)
 
-    def release_gate(self, gate: int) -> None:
+    def release_barrier(self, barrier: int) -> None:
         """Before it and after it, and before whatever comes next."""
-        for release_gate in (self._release_gate, lambda _: None):
+        for release_barrier in (self._release_gate, lambda _: None):
             if self._armed:
                 self._step()
-            release_gate(gate)
+            release_barrier(barrier)
 
     def toggle(self, *_: object) -> None:
         self._armed = not self._armed
@@ -92,7 +92,7 @@ def install(*, only_changes: bool = False) -> None:
         killer = _Killer(int(at), only_changes)
         sys.addaudithook(killer.on_event)
         calls.make_calls = killer.make_calls
-        spawner_protocol.release_gate = killer.release_gate
+        spawner_protocol.release_barrier = killer.release_barrier
         for module, names in _UNAUDITED.items():
             for name in names.split():
                 setattr(module, name, partial(killer.call, getattr(module, name)))

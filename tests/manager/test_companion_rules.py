@@ -84,7 +84,7 @@ def test_a_privileged_companion_goes_only_where_the_node_allows_it() -> None:
     assert "privileged not allowed" in placed(spec, strict)[0].status.err
     policies = NodePolicies([strict])
     assert "will wait for a node" in policies.warnings_of(spec)[0]
-    assert policies.fit(spec, None).keys == (), "a companion never runs without what it asks for"
+    assert policies.keys_to_skip(spec, None).keys == (), "a companion never runs without what it asks for"
 
 
 def memory(gib: int, cpus: int = 0) -> Resources:

@@ -46,7 +46,7 @@ class DeclaredNode(NamedTuple):
 DEFAULT_DECLARATION = DeclaredNode()
 
 
-def declared_in(settings: NodeSettings, root: Path | None = None) -> DeclaredNode:
+def declared_node_of(settings: NodeSettings, root: Path | None = None) -> DeclaredNode:
     """Return what the settings declare about the node. If they list no GPU, use the GPUs detected under `root`."""
     generic, policy = settings.node_generic_resources, node_policy_in(settings)
     if root is not None and all(resource.kind != GPU for resource in generic) and _may_have_gpus(root):

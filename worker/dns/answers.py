@@ -73,7 +73,7 @@ def _is_in_cluster_domain(client: Client, name: bytes) -> bool:
 
 
 def _resolve(client: Client, name: bytes) -> _Match | None:
-    for alias, linked in client.admitted.links:
+    for alias, linked in client.registration.links:
         if normalize_name(alias) == name and (
             match := _resolve_on(client.networks, normalize_name(linked), client.stack)
         ):

@@ -18,8 +18,8 @@ from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS, NO_DNS_DEFAU
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.dns import entries, rules
-from pyswarm.worker.dns.names_file import Writer, admitted_in
-from pyswarm.worker.dns.records import Admitted, Dismissed, Record
+from pyswarm.worker.dns.names_file import Writer, registered_clients
+from pyswarm.worker.dns.records import ClientRegistration, ClientRemoval, Record
 from pyswarm.worker.network.health import RepairFailures
 from pyswarm.worker.network.kernel import dumps, namespaces
 from pyswarm.worker.network.kernel.nft import run_once
@@ -55,7 +55,7 @@ class DnsController:
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
         # The remaining attributes are only used in the thread.
         self._views: Views | None = None
-        self._clients = admitted_in(paths.names_file)
+        self._clients = registered_clients(paths.names_file)
         self._file = Writer(paths.names_file, self._all_records)
         self._rate_limited_inode = 0
         """The inode of the overlay namespace that has the rate limit."""
@@ -96,7 +96,7 @@ class DnsController:
         if await self._in_thread(self._count_idle_check):
             await self._activation.withdraw()
 
-    async def admit(
+    async def register_client(
         self,
         container_id: str,
         namespace: Path,
@@ -119,14 +119,14 @@ class DnsController:
             redirects = (*redirects, *dns_servers)
         # A query forwarded to that address would loop back here.
         servers = tuple(ip for ip in map(_normalize_address, dns_servers) if ip != EMBEDDED_DNS_ADDRESS)
-        registration = Admitted(
+        registration = ClientRegistration(
             container_id, _normalize_address(address), str(namespace), servers, tuple(dns_search), links=tuple(links)
         )
         redirected = redirects and [ip for ip in map(_normalize_address, redirects) if _can_be_redirected(ip)]
         await self._in_thread(lambda: self._register(registration, redirected))
         await self._activation.ensure_started()
 
-    async def dismiss(self, container_id: str) -> None:
+    async def unregister_client(self, container_id: str) -> None:
         """Unregister a container. If it started without a network, it goes back to querying its own DNS servers."""
         await self._in_thread(lambda: self._unregister(container_id))
 
@@ -163,7 +163,7 @@ class DnsController:
             self._file.remove()
         return is_last
 
-    def _register(self, registration: Admitted, redirects: Sequence[str] | None) -> None:
+    def _register(self, registration: ClientRegistration, redirects: Sequence[str] | None) -> None:
         if self._views is None or not self._views.networks:
             raise FailedPrecondition(
                 "cannot set up the container's DNS: this node has no network",
@@ -203,7 +203,7 @@ class DnsController:
         if registration.redirects and namespaces.is_pinned(Path(registration.namespace)):
             _run_in(Path(registration.namespace), rules.DELETE_TABLE)
         del self._clients[container_id]
-        self._write([Dismissed(container_id)])
+        self._write([ClientRemoval(container_id)])
 
     def _write(self, changes: Iterable[Record]) -> None:
         if self._views is None:

@@ -26,7 +26,7 @@ def records_of_changes(changes: Changes) -> Iterator[records.Record]:
         if id == PROXY_NETWORK_ID:
             continue
         if settings is None:
-            yield records.Gone(id)
+            yield records.Removal(id)
             continue
         if settings != before:
             yield _network(id, settings)
@@ -34,12 +34,12 @@ def records_of_changes(changes: Changes) -> Iterator[records.Record]:
             if service is not None:
                 yield _service(id, service)
             elif old_service is not None:
-                yield records.Gone(id, service_id=old_service.id)
+                yield records.Removal(id, service_id=old_service.id)
         for old_endpoint, endpoint in change.endpoints:
             if endpoint is not None:
                 yield _endpoint(id, endpoint)
             elif old_endpoint is not None:
-                yield records.Gone(id, address=old_endpoint.address)
+                yield records.Removal(id, address=old_endpoint.address)
 
 
 def _network(id: str, settings: NetworkSettings) -> records.Network:

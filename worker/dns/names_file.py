@@ -108,7 +108,7 @@ class Reader:
             self._id, self._read_bytes = "", self._file.seek(0, os.SEEK_END)
             return
         if self._id and header.continues == self._id:
-            self._file.seek(header.whole_bytes, os.SEEK_CUR)
+            self._file.seek(header.snapshot_bytes, os.SEEK_CUR)
         else:
             self._zone = Zone()
         self._id = header.id
@@ -123,15 +123,15 @@ class Reader:
         self._read_bytes = file.tell()
 
 
-def admitted_in(path: Path) -> dict[str, records.Admitted]:
+def registered_clients(path: Path) -> dict[str, records.ClientRegistration]:
     """Return the containers that a previous worker registered as DNS clients, by id."""
-    clients: dict[str, records.Admitted] = {}
+    clients: dict[str, records.ClientRegistration] = {}
     if path.exists():
         with path.open("rb") as file:
             for record in _records(file):
-                if isinstance(record, records.Admitted):
+                if isinstance(record, records.ClientRegistration):
                     clients[record.container_id] = record
-                elif isinstance(record, records.Dismissed):
+                elif isinstance(record, records.ClientRemoval):
                     clients.pop(record.container_id, None)
     return clients
 

@@ -12,7 +12,7 @@ VERSION: Final = 1
 
 
 class Header(NamedTuple):
-    """The first line of the file. It is followed by a snapshot of `whole_bytes` bytes.
+    """The first line of the file. It is followed by a snapshot of `snapshot_bytes` bytes.
 
     After a compaction, `continues` is the id of the replaced file. A reader that has read all of that file already has
     the same state, and can skip the snapshot.
@@ -21,7 +21,7 @@ class Header(NamedTuple):
     version: int
     id: str
     continues: str
-    whole_bytes: int
+    snapshot_bytes: int
 
 
 class Network(NamedTuple):
@@ -54,7 +54,7 @@ class Endpoint(NamedTuple):
     address6: str = ""
 
 
-class Admitted(NamedTuple):
+class ClientRegistration(NamedTuple):
     """Registers a container as a DNS client whose queries come from `address`. Only the worker uses `redirects`.
 
     `links` are pairs of an alias, visible only to this container, and the name of the container it refers to.
@@ -69,7 +69,7 @@ class Admitted(NamedTuple):
     links: Sequence[Sequence[str]] = ()
 
 
-class Gone(NamedTuple):
+class Removal(NamedTuple):
     """The removal of a network with all its records, or of one service or endpoint."""
 
     network_id: str
@@ -77,16 +77,16 @@ class Gone(NamedTuple):
     address: str = ""
 
 
-class Dismissed(NamedTuple):
+class ClientRemoval(NamedTuple):
     """Unregisters a DNS client."""
 
     container_id: str
 
 
-Record = Header | Network | Service | Endpoint | Admitted | Gone | Dismissed
+Record = Header | Network | Service | Endpoint | ClientRegistration | Removal | ClientRemoval
 
 _KINDS: Final[dict[str, Any]] = {"header": Header, "network": Network, "service": Service, "endpoint": Endpoint}
-_KINDS.update({"admitted": Admitted, "gone": Gone, "dismissed": Dismissed})  # the names that existing files use
+_KINDS |= {"admitted": ClientRegistration, "gone": Removal, "dismissed": ClientRemoval}  # as existing files name them
 _KIND_NAMES: Final = {kind: name for name, kind in _KINDS.items()}
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 

@@ -180,7 +180,7 @@ class DnsServer:
         if not servers:
             return wire.answer(question, wire.NXDOMAIN)
         policy = DEFAULT_POLICY if b"." in question.name else SINGLE_LABEL_POLICY
-        domains = [normalize_name(domain) for domain in client.admitted.dns_search] or self._host_resolver.search
+        domains = [normalize_name(domain) for domain in client.registration.dns_search] or self._host_resolver.search
         if local_name := answers.strip_search_domain(client, question.name, domains):
             answered_at = self._answered_empty.get((source, local_name, question.kind))
             if answered_at is not None and self._loop.time() - answered_at < SEARCH_SECONDS:
@@ -204,7 +204,7 @@ class DnsServer:
 
 def _servers_for(client: Client, host: HostResolver) -> list[Server]:
     """Return the upstream servers. A query must not leave the networks of a container that has only internal ones."""
-    registration = client.admitted
+    registration = client.registration
     configured = [
         Server(ip, registration.namespace if client.is_container_local(ip) else "") for ip in registration.dns_servers
     ]

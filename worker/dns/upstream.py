@@ -37,7 +37,7 @@ class Server(NamedTuple):
 class ForwardPolicy(NamedTuple):
     """The delay before the next server is queried too, the total timeout, and the response code after it."""
 
-    next_seconds: float
+    next_server_delay_seconds: float
     total_seconds: float
     code: int
 
@@ -77,7 +77,7 @@ async def forward(
         while (untried or pending) and not _is_conclusive(reply) and (remaining := deadline - loop.time()) > 0:
             if untried:
                 pending.add(group.create_task(_query(untried.pop(0), question, message, is_stream=is_stream)))
-            seconds = min(remaining, policy.next_seconds) if untried else remaining
+            seconds = min(remaining, policy.next_server_delay_seconds) if untried else remaining
             done, pending = await asyncio.wait(pending, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
             reply = max(*(task.result() for task in done), reply, b"", key=lambda r: (_is_conclusive(r), bool(r)))
         for task in pending:

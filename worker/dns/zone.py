@@ -101,7 +101,7 @@ class Client(NamedTuple):
 
     networks: tuple[Network, ...]
     stack: str
-    admitted: records.Admitted
+    registration: records.ClientRegistration
 
     def is_container_local(self, address: str) -> bool:
         """Whether an address is reachable only from the container: on one of its networks, or its loopback."""
@@ -116,8 +116,8 @@ class Zone:
         self._networks: dict[str, Network] = {}
         self._endpoints: dict[str, list[tuple[Network, Endpoint]]] = {}
         """By container id."""
-        self._registered: dict[str, records.Admitted] = {}
-        self._registered_by_address: dict[str, records.Admitted] = {}
+        self._registered: dict[str, records.ClientRegistration] = {}
+        self._registered_by_address: dict[str, records.ClientRegistration] = {}
         self._clients: dict[str, Client] = {}
 
     def apply(self, record: records.Record) -> None:
@@ -132,12 +132,12 @@ class Zone:
                 self._networks[record.id].update_settings(record)
             case records.Network():
                 self._networks[record.id] = Network(record)
-            case records.Gone():
+            case records.Removal():
                 self._drop(record)
-            case records.Admitted():
+            case records.ClientRegistration():
                 self._unregister(record.container_id)
                 self._registered[record.container_id] = self._registered_by_address[record.address] = record
-            case records.Dismissed():
+            case records.ClientRemoval():
                 self._unregister(record.container_id)
 
     def client(self, source: str) -> Client | None:
@@ -168,7 +168,7 @@ class Zone:
         return Client(
             tuple(sorted(networks, key=lambda network: network.suffix)),
             max((network.stack_of(endpoint) for network, endpoint in endpoints), default=""),
-            registration or records.Admitted("", source),
+            registration or records.ClientRegistration("", source),
         )
 
     def _put_endpoint(self, network: Network, record: records.Endpoint) -> None:
@@ -207,7 +207,7 @@ class Zone:
             network.services_named.setdefault(name, []).append(service)
             _count_name(network, name, 1)
 
-    def _drop(self, removal: records.Gone) -> None:
+    def _drop(self, removal: records.Removal) -> None:
         network = self._networks[removal.network_id]
         if removal.address:
             self._drop_endpoint(network, IPv4Address(removal.address).packed)

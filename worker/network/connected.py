@@ -90,7 +90,7 @@ class ManualConnections:
                 link = free_link([name for _, name in links])
                 await self._overlay.attach(id, namespace, network_id=network_id, address=address, link=link)
         if not request.addresses:
-            await self._dns.admit(
+            await self._dns.register_client(
                 id,
                 namespace,
                 address=await asyncio.to_thread(namespaces.within, namespace, dns_source_address),
@@ -107,7 +107,7 @@ class ManualConnections:
             return
         self._desired.pop(id, None)
         if id not in self._requests or not self._requests[id].addresses:
-            await self._dns.dismiss(id)
+            await self._dns.unregister_client(id)
 
 
 def _manually_connected(endpoints: Iterable[Endpoint | None], views: Views) -> list[Endpoint]:

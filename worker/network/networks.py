@@ -197,9 +197,9 @@ class Networks:
         networks = [self._settings_of(endpoint) for endpoint in request.addresses]
         options = AttachOptions(
             link=gateway_link(request, networks),
-            is_apart=bool(networks) or request.is_proxy,
+            blocks_icc=bool(networks) or request.is_proxy,
             has_ipv6=any(network.subnet6 for network in networks),
-            may_call_out=not is_internal_only(networks),
+            allows_egress=not is_internal_only(networks),
         )
         attached = await self._host.attach(request.id, options)
         if not request.addresses:
@@ -230,14 +230,14 @@ class Networks:
                 link=options.link,
                 link_address=attached.address,
             )
-        await self._dns.admit(
+        await self._dns.register_client(
             request.id,
             attached.namespace,
             address=first_address,
             dns_servers=request.dns_servers,
             dns_search=request.dns_search,
         )
-        return JoinedNetwork(str(attached.namespace), first_address, attached.gateway, has_names=True)
+        return JoinedNetwork(str(attached.namespace), first_address, attached.gateway, has_embedded_dns=True)
 
     async def _join_proxy_network(
         self, request: NetworkRequest, endpoint: NetworkAddress, joined: JoinedNetwork
@@ -255,7 +255,7 @@ class Networks:
     async def leave(self, container_id: str) -> None:
         """Remove a container's namespace, links and DNS. Does nothing if it has none."""
         self._requests.pop(container_id, None)
-        await self._dns.dismiss(container_id)
+        await self._dns.unregister_client(container_id)
         await self._overlay.detach(container_id)
         await self._host.detach(container_id)
 

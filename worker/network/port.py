@@ -23,7 +23,7 @@ class JoinedNetwork(Struct, frozen=True):
     namespace: str
     address: str = ""
     gateway: str = ""
-    has_names: bool = False
+    has_embedded_dns: bool = False
 
 
 class NetworkPort(Protocol):

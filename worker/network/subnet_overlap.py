@@ -40,7 +40,7 @@ class SubnetOverlaps:
             applicable.append(replace(update, networks=tuple(net for net in update.networks if net.id not in ids)))
         return applicable
 
-    def admit(self, local: NetworkUpdate, views: Views) -> NetworkUpdate:
+    def record_local_update(self, local: NetworkUpdate, views: Views) -> NetworkUpdate:
         """Record an update of local networks; return an update with the cluster networks that are no longer held back.
 
         Raises FailedPrecondition for a local network that overlaps an active cluster network.

@@ -55,7 +55,7 @@ class ViewSync:
         """Resync the followers with the last stored views, and with the node's local networks in `local`."""
         views = self._file.read() if self._file is not None else Views()
         if local:
-            self._overlaps.admit(local, Views())
+            self._overlaps.record_local_update(local, Views())
             views, _ = apply_updates(Views(), [*self._overlaps.filter_updates([as_update(views)], views), local])
         self.views = self._latest = views
         self._backend_filter = BackendFilter(views)
@@ -87,11 +87,13 @@ class ViewSync:
             await self._progress.wait_for(lambda: predicate(self.views))
 
     async def apply(self, update: NetworkUpdate) -> None:
-        """Apply an update of the local networks now, even without `run`. Raises like `SubnetOverlaps.admit`."""
+        """Apply an update of the local networks now, even without `run`. Raises like
+        `SubnetOverlaps.record_local_update`.
+        """
         if not update:
             return
         async with self._lock:
-            released = self._overlaps.admit(update, self._latest)
+            released = self._overlaps.record_local_update(update, self._latest)
             await self._follow([update, released], to_store=[released] if released else [])
 
     async def forget_cluster(self) -> None:

@@ -96,18 +96,18 @@ class NameResolution:
     def _request(self, entry: Entry, joined: JoinResult) -> pb.UpdateContainerNetworkRequest:
         spec = entry.spec
         if network_owner(spec):
-            addresses, has_names = [joined.address], joined.has_names
+            addresses, has_embedded_dns = [joined.address], joined.has_embedded_dns
         else:
             links = [link for link in self._networks.links_of(entry.id, spec) if link.address]
             # Programs bind to the first address of their hostname, and published ports lead to `joined.address`.
             addresses = sorted((link.address.partition("/")[0] for link in links), key=joined.address.__ne__)
-            has_names = any(link.network_name not in BUILT_IN for link in links)
+            has_embedded_dns = any(link.network_name not in BUILT_IN for link in links)
         first, *others = addresses or [""]
         hosts = hosts_of(spec, entry.record.hostname, address=first, gateway=joined.gateway, other_addresses=others)
         return pb.UpdateContainerNetworkRequest(
             id=entry.id,
             # The node's DNS server forwards unknown names to the container's own DNS servers.
-            dns_servers=(EMBEDDED_DNS_ADDRESS,) if has_names else spec.container_spec.dns_servers,
+            dns_servers=(EMBEDDED_DNS_ADDRESS,) if has_embedded_dns else spec.container_spec.dns_servers,
             extra_hosts=(*hosts, *(line for link in self._running_link_targets(entry) for line in link.hosts)),
             machines_resolver=joined.gateway,
         )

@@ -52,5 +52,7 @@ def joinable_sandboxes(network: "Networks") -> list[Sandbox]:
         on_bridge = network.host.bridge_address_of(task_id)
         address = request.addresses[0].address if request.addresses else on_bridge[0] if on_bridge else ""
         gateway = network.host.gateway if on_bridge else ""
-        sandboxes.append(Sandbox(task_id, task_id, address=address, gateway=gateway, has_names=bool(request.addresses)))
+        sandboxes.append(
+            Sandbox(task_id, task_id, address=address, gateway=gateway, has_embedded_dns=bool(request.addresses))
+        )
     return sandboxes

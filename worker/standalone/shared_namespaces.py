@@ -70,7 +70,9 @@ class SharedNamespaces:
 
     def _is_shared(self, owner_id: str) -> bool:
         network, mode = self._provider.current, OF_CONTAINER + owner_id
-        return network is not None and any(sandbox.alone_on == mode for sandbox in network.standalone.by_id.values())
+        return network is not None and any(
+            sandbox.network_mode == mode for sandbox in network.standalone.by_id.values()
+        )
 
 
 def _pin_copy(source: Path, target: Path) -> bool:

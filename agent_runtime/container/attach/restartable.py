@@ -61,20 +61,20 @@ class RestartableAttachment:
     def _input(self) -> int | None:
         if not self._has_stdin:
             return None
-        if self._entry.record.input_can_end:
+        if self._entry.record.closes_stdin:
             return self._clients.stdin
         if self._stdin is None:
             self._stdin = self._entry.open_stdin()
         return self._stdin
 
     def _end_input(self) -> None:
-        if self._has_stdin and self._entry.record.input_can_end:
+        if self._has_stdin and self._entry.record.closes_stdin:
             self._clients.end_input()
 
     def _resize(self, size: pb.TerminalSize) -> None:
         if size.rows and size.columns and not self._clients.has_ended:
             self._clients.size = size
-            self._entry.size_terminal()
+            self._entry.apply_terminal_size()
 
     def close(self) -> None:
         self._clients.unsubscribe(self._subscription)

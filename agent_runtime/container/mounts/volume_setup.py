@@ -22,7 +22,7 @@ from pyswarm.agent_runtime.volume.ownership import apply_group
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.log import get_logger
 from pyswarm.common.specs.task_directory import FS_GROUP_MARKS
-from pyswarm.common.specs.volume_options import binds
+from pyswarm.common.specs.volume_options import is_bind_volume
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -88,7 +88,7 @@ def _is_shared_storage(origin: VolumeOrigin) -> bool:
     """Return whether a volume is a directory of the node or of a file server, which others may use too."""
     if origin.driver or not origin.options or origin.options.get("type") == "tmpfs":
         return False
-    return binds(origin.options) or not origin.options.get("device", "").startswith("/dev/")
+    return is_bind_volume(origin.options) or not origin.options.get("device", "").startswith("/dev/")
 
 
 def _apply_group_once(directory: str, mount: types.Mount, config: pb.ContainerConfig, origin: VolumeOrigin) -> None:

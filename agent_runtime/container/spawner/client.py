@@ -51,7 +51,7 @@ class StartBarrierHandle:
         record: dict[str, Any],
         owned: set[str],
         barriers: dict[str, "StartBarrierHandle"],
-        gate: int,
+        barrier: int,
         report: int,
     ) -> None:
         self.failure_recorded = asyncio.Event()
@@ -61,16 +61,16 @@ class StartBarrierHandle:
         self._container_id = container_id
         self._owned = owned
         self._barriers = barriers
-        self._barrier_fd = gate
+        self._barrier_fd = barrier
         self._report = report
         barriers[container_id] = self
 
     def open(self) -> None:
         """Release the container. Raises BrokenPipeError if its process is gone."""
-        protocol.release_gate(self._barrier_fd)
+        protocol.release_barrier(self._barrier_fd)
         self._owned.add(self._container_id)
 
-    async def passed(self, *, seconds: float) -> None:
+    async def wait_for_exec(self, *, seconds: float) -> None:
         """Return once the container has reached execve or been killed. Raises StartFailed, TimeoutError."""
         loop = asyncio.get_running_loop()
         reported: asyncio.Future[bytes] = loop.create_future()
@@ -105,7 +105,7 @@ class Started:
 
     process: ProcessId
     at: float
-    gate: StartBarrierHandle | None = None
+    barrier: StartBarrierHandle | None = None
 
 
 class StartFailed(Exception):
@@ -301,8 +301,8 @@ class SpawnerClient:
         held = await self._begin(
             "hold", container_id, descriptors, on_sent, seconds, into_cgroup=into_cgroup, terminal=terminal
         )
-        assert held.gate is not None, "the response to a hold has a start barrier"
-        return held.gate
+        assert held.barrier is not None, "the response to a hold has a start barrier"
+        return held.barrier
 
     async def drop(self, container_id: str) -> None:
         """Terminate a held container."""
@@ -451,8 +451,8 @@ class SpawnerClient:
         elif not descriptors:
             future.set_exception(StartFailed(-1, errno.EMFILE))
         else:
-            gate = StartBarrierHandle(message["id"], message["record"], self.owned, self._barriers, *descriptors)
-            future.set_result(Started(gate.process, 0.0, gate))
+            barrier = StartBarrierHandle(message["id"], message["record"], self.owned, self._barriers, *descriptors)
+            future.set_result(Started(barrier.process, 0.0, barrier))
 
     def _handle_loss(self) -> None:
         log.warning(
@@ -468,8 +468,8 @@ class SpawnerClient:
         for future in self._starting.values():
             if not future.done():
                 future.set_exception(Unavailable("the container monitor (spawner) died while starting the container"))
-        for gate in self._barriers.values():
-            gate.failure_recorded.set()
+        for barrier in self._barriers.values():
+            barrier.failure_recorded.set()
         for ended in self._execs.values():
             ended.set_result(None)
         self._execs.clear()

@@ -10,7 +10,7 @@ daemon -> spawner
         being written, and then waits at the barrier a second time until the file is on disk.
     {"op": "hold", "id", "into_cgroup", "terminal"}
         Like start, with a program that pauses at the barrier a second time. Nothing is published on disk, and the child
-        exits when this daemon disconnects, unless the daemon has released it by then (`release_gate`).
+        exits when this daemon disconnects, unless the daemon has released it by then (`release_barrier`).
     {"op": "drop", "id"}
         Terminate a held child.
     {"op": "exec", "id", "into_cgroup"}
@@ -100,14 +100,14 @@ def receive(
     return (decode(_receive_buffer[:length]) if length else None), list(descriptors)
 
 
-def release_gate(gate: int) -> None:
+def release_barrier(barrier: int) -> None:
     """Release a held process. Raises BrokenPipeError if it is gone."""
-    os.write(gate, _RELEASE_BYTES)
+    os.write(barrier, _RELEASE_BYTES)
 
 
-def is_gate_released(gate: int) -> bool:
-    """Return whether any process has called `release_gate` on this start barrier."""
-    return fcntl.ioctl(gate, termios.FIONREAD, bytes(4)) != bytes(4)
+def is_barrier_released(barrier: int) -> bool:
+    """Return whether any process has called `release_barrier` on this start barrier."""
+    return fcntl.ioctl(barrier, termios.FIONREAD, bytes(4)) != bytes(4)
 
 
 def peek(report: int, size: int) -> bytes:
@@ -135,7 +135,7 @@ def publish_record(path: str) -> None:
     os.rename(_temporary_name(path), path)
 
 
-def correct_record(path: str, record: dict[str, Any]) -> None:
+def rewrite_record(path: str, record: dict[str, Any]) -> None:
     """Rewrite an existing record in place: its values may change, but not its fields. Raises OSError."""
     _write(path, record, 0)
 

@@ -48,7 +48,7 @@ class _Container:
         outputs: list[int],
         record: dict[str, object],
         report: int | None,
-        gate: int | None,
+        barrier: int | None,
         is_held: bool,
     ) -> None:
         self.id = id
@@ -58,7 +58,7 @@ class _Container:
         self.outputs = outputs
         self.record = record
         self.report = report
-        self.gate = gate
+        self.barrier = barrier
         """The write end of the start barrier's pipe. Open while the container is held."""
         self.is_held = is_held
         """While this is true, the container must leave nothing on disk: see `_check_released`."""
@@ -252,17 +252,17 @@ class Spawner:
         }
         directory = None if directory is None else _move_high(directory)
         outputs = [_move_high(output) for output in outputs]
-        report, gate = child.report, child.gate
+        report, barrier = child.report, child.barrier
         if is_held:
-            report, gate = _move_high(report), _move_high(gate)
-        container = _Container(container_id, child.pid, directory, outputs, record, report, gate, is_held)
+            report, barrier = _move_high(report), _move_high(barrier)
+        container = _Container(container_id, child.pid, directory, outputs, record, report, barrier, is_held)
         self._containers[container_id] = self._by_pid[child.pid] = self._reports[report] = container
         self._poll.register(report, select.EPOLLIN)
         if not is_held:
             self._record_and_release(container)
 
     def _record_and_release(self, container: _Container) -> None:
-        assert container.gate is not None
+        assert container.barrier is not None
         container.record["started_at"] = time.time()
         try:
             if container.directory is not None:
@@ -273,44 +273,44 @@ class Spawner:
             os.kill(container.pid, signal.SIGKILL)  # or a pausing child would report the closed barrier as the cause
         else:
             self._release_barrier(container)
-        os.close(container.gate)
-        container.gate = None
+        os.close(container.barrier)
+        container.barrier = None
         # The child is running now; the rest overlaps with its setup.
         container.started = protocol.encode({"event": "started", "id": container.id, **container.record})
 
     def _hand_over(self, container: _Container) -> None:
         """Send the daemon what it needs to start a held container. The process record is written now to save time."""
         assert container.directory is not None, "an exec is never held"
-        assert container.gate is not None
+        assert container.barrier is not None
         assert container.report is not None
         container.record["started_at"] = time.time()
         try:
             protocol.prepare_record(container.directory, protocol.PROCESS_FILE, container.record)
         except OSError as error:  # the daemon will miss the record and start a new process
             print(f"cannot record {container.id} yet: {error}", file=sys.stderr, flush=True)
-        descriptors = container.gate, container.report
+        descriptors = container.barrier, container.report
         self._send_event({"event": "held", "id": container.id, "record": container.record}, descriptors)
 
     def _check_released(self, container: _Container) -> None:
         """Check whether the daemon has released a held container; it sends no message for that."""
-        if container.is_held and container.gate is not None and protocol.is_gate_released(container.gate):
+        if container.is_held and container.barrier is not None and protocol.is_barrier_released(container.barrier):
             container.is_held = False
-            os.close(container.gate)
-            container.gate = None
+            os.close(container.barrier)
+            container.barrier = None
 
     def _release_barrier(self, container: _Container) -> None:
-        assert container.gate is not None
+        assert container.barrier is not None
         try:
-            os.write(container.gate, b"1")
+            os.write(container.barrier, b"1")
         except BrokenPipeError:  # it was killed; the daemon sees a failed start
             container.failure = (-1, errno.EPIPE)
 
     def _drop(self, container: _Container) -> None:
         """Terminate a held container by closing its start barrier. The daemon may have died while starting it."""
         self._check_released(container)
-        if container.is_held and container.gate is not None:
-            os.close(container.gate)
-            container.gate = None
+        if container.is_held and container.barrier is not None:
+            os.close(container.barrier)
+            container.barrier = None
             assert container.directory is not None, "an exec is never held"
             try:
                 protocol.delete_record(container.directory, protocol.PROCESS_FILE)
@@ -326,7 +326,7 @@ class Spawner:
         if len(data) != FAILURE.size and data[:1] == READY:
             os.read(container.report, len(READY))
             container.was_ready = True
-            if container.gate is not None:
+            if container.barrier is not None:
                 self._hand_over(container)
             return  # if there is more, this is called again
         self._check_released(container)
@@ -358,7 +358,7 @@ class Spawner:
         self._check_released(container)
         container.exited = True
         if container.is_held:
-            if container.gate is not None and not container.was_ready:
+            if container.barrier is not None and not container.was_ready:
                 index, number = container.failure or (-1, errno.ESRCH)
                 self._send_event({"event": "failed", "id": container.id, "index": index, "errno": number})
             self._forget(container)
@@ -388,7 +388,7 @@ class Spawner:
     def _forget(self, container: _Container) -> None:
         if self._containers.get(container.id) is container:  # unless a new one was started with this ID after the drop
             del self._containers[container.id]
-        for descriptor in (container.directory, container.gate, *container.outputs):
+        for descriptor in (container.directory, container.barrier, *container.outputs):
             if descriptor is not None:
                 os.close(descriptor)
 

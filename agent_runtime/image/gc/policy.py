@@ -83,9 +83,13 @@ def eviction_order(images: Sequence[Candidate], layer_bytes: Mapping[str, int], 
     return evictions
 
 
-def bytes_to_free(disk: DiskUsage, mark_percent: int) -> int:
+def bytes_to_free(disk: DiskUsage, threshold_percent: int) -> int:
     """Return how many bytes must be freed. A threshold of 0 disables collection."""
-    return disk.above(max(0, mark_percent - SLACK_PERCENT)) if mark_percent and disk.above(mark_percent) else 0
+    return (
+        disk.above(max(0, threshold_percent - SLACK_PERCENT))
+        if threshold_percent and disk.above(threshold_percent)
+        else 0
+    )
 
 
 def select_evictions(evictions: Sequence[Eviction], target_bytes: int) -> list[Eviction]:

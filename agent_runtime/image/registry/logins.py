@@ -12,7 +12,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 if TYPE_CHECKING:
     from pyswarm.common.node.machine_tokens import MachineTokens
 
-__all__ = ["ANONYMOUS", "Login", "callers_login", "login_at"]
+__all__ = ["ANONYMOUS", "Login", "callers_login", "node_login"]
 
 
 def callers_login(login: pb.RegistryLogin | None) -> Login:
@@ -24,7 +24,7 @@ def callers_login(login: pb.RegistryLogin | None) -> Login:
     return Login(login.password, login.identity_token, login.registry_token)
 
 
-async def login_at(registry: str, file: Path | None) -> Login:
+async def node_login(registry: str, file: Path | None) -> Login:
     """Return the node's login for a registry. Raises SwarmError.
 
     The file is read on every call, so that a new login applies to the next pull.

@@ -7,7 +7,7 @@ address or account that the limit applies to. `w` is the window in seconds.
 import re
 from collections.abc import Mapping
 
-from pyswarm.common.values.human import length
+from pyswarm.common.values.human import human_duration
 from pyswarm.common.values.image_reference import DEFAULT_REGISTRY
 from pyswarm.proto.errors import Unavailable
 
@@ -25,7 +25,7 @@ def rate_limit_error(registry: str, headers: Mapping[str, str], reason: str, *, 
     limit = ""
     if quota := _QUOTA.match(headers.get("RateLimit-Limit", "")):
         unit = "pulls" if registry == DEFAULT_REGISTRY else "requests"
-        window = f" in {length(int(quota[2])).lower()}" if quota[2] else ""
+        window = f" in {human_duration(int(quota[2])).lower()}" if quota[2] else ""
         source = headers.get("Docker-RateLimit-Source", "")[:64]
         limit = f", which allows {quota[1]} {unit}{window}" + (f" for {source}" if source else "")
     login = f"Log in for a higher limit (`pyswarm login {registry}`, with --cluster for services)"

@@ -12,7 +12,7 @@ V1_ALL_CONTROLLERS = (*V1_CONTROLLERS, "cpuset", "blkio", "hugetlb", "net_cls", 
 """The controllers that a config.json may configure."""
 V2_CONTROLLERS = ("memory", "cpu", "pids")
 """Memory is enabled first, because a cgroup that has processes would accept the others and then refuse it."""
-V2_OBSERVED = ("io",)
+V2_STATS_CONTROLLERS = ("io",)
 """Enabled where they exist, only for their counters; they limit nothing."""
 REQUIRED = ("cpu", "memory", "pids")
 

@@ -21,7 +21,7 @@ from pyswarm.agent_runtime.kernel import small_files
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.cgroups import device_filter
 from pyswarm.agent_runtime.kernel.cgroups.counters import counter
-from pyswarm.agent_runtime.kernel.cgroups.layout import V2_CONTROLLERS, V2_OBSERVED, Layout
+from pyswarm.agent_runtime.kernel.cgroups.layout import V2_CONTROLLERS, V2_STATS_CONTROLLERS, Layout
 from pyswarm.agent_runtime.kernel.cgroups.limits import (
     DEFAULT_DEVICE_SETTINGS,
     DEVICES_ALLOWED,
@@ -165,7 +165,7 @@ class Cgroups:
         if not required or root is None:
             return
         available = (root / "cgroup.controllers").read_text().split()
-        required += [name for name in V2_OBSERVED if name in available]
+        required += [name for name in V2_STATS_CONTROLLERS if name in available]
         delegated = self.delegated_root if Path(parent).is_relative_to(self.delegated_root) else ""
         directory = root / delegated
         for part in (*Path(parent).relative_to(delegated).parts, None):

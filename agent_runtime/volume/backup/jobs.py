@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory
 from pyswarm.agent_runtime.pool.pool import Pool
-from pyswarm.agent_runtime.pool.snapshots import Frozen, Snapshotter
+from pyswarm.agent_runtime.pool.snapshots import FreezeFactory, Snapshotter
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.backup import layout
@@ -75,7 +75,7 @@ class VolumeBackups:
         self,
         volumes: Volumes,
         copies: VolumeCopies,
-        frozen: Frozen,
+        frozen: FreezeFactory,
         cache_directory: Path,
         *,
         pool: Pool,

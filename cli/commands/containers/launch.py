@@ -23,7 +23,7 @@ from pyswarm.cli.failure import explain
 from pyswarm.cli.flags.run.spec import STREAMS, Caller, attached_streams, new_container
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings
-from pyswarm.common.docker_api.failed_start import NOT_RUN, failed_start
+from pyswarm.common.docker_api.failed_start import START_FAILED_STATUS, failed_start
 from pyswarm.common.rules.kernel_support import warnings_of
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason, SwarmError, Unavailable
@@ -86,7 +86,9 @@ def _docker_exit_status() -> Iterator[None]:
         yield
     except (SwarmError, OSError) as error:
         message = explain(error)[0].removeprefix("Error: ")
-        message, status = failed_start(message) if isinstance(error, FailedPrecondition) else (message, NOT_RUN)
+        message, status = (
+            failed_start(message) if isinstance(error, FailedPrecondition) else (message, START_FAILED_STATUS)
+        )
         echo_stderr(f"Error: {message}")
         raise click.exceptions.Exit(status) from error
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.flags.run.options import CREATION, UNSUPPORTED, with_options
+from pyswarm.cli.flags.run.options import CREATE_OPTIONS, UNSUPPORTED, with_options
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS
 
@@ -39,7 +39,7 @@ def _image_and_command(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.option("-d", "--detach", is_flag=True, help="Run the container in the background and print its ID")
 @_detach_keys_option
 @click.option("--sig-proxy/--no-sig-proxy", default=True, help="Proxy received signals to the process (default true)")
-@with_options(CREATION, UNSUPPORTED)
+@with_options(CREATE_OPTIONS, UNSUPPORTED)
 @_image_and_command
 @pass_settings
 def run_container(settings: Settings, /, **arguments: Any) -> int:
@@ -53,7 +53,7 @@ def run_container(settings: Settings, /, **arguments: Any) -> int:
     help="Create a new container on this node and print its ID.",
     context_settings=_OPTIONS_BEFORE_ARGUMENTS,
 )
-@with_options(CREATION, UNSUPPORTED)
+@with_options(CREATE_OPTIONS, UNSUPPORTED)
 @_image_and_command
 @pass_settings
 def create(settings: Settings, /, **arguments: Any) -> None:

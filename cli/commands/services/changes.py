@@ -15,11 +15,11 @@ from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
 from pyswarm.cli.commands.shared import echo_each_failure, echo_warnings, read_text, run_for_each
-from pyswarm.cli.flags.privileges import with_profiles_read
+from pyswarm.cli.flags.privileges import inline_seccomp_profiles
 from pyswarm.cli.flags.service_spec import changed_spec, scaled
 from pyswarm.cli.flags.values import parse_preference, parse_scale
 from pyswarm.cli.progress.convergence import Goal
-from pyswarm.cli.progress.follow import goal_before
+from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER, RELOADED
@@ -57,7 +57,7 @@ def update_service(
             status_command=f"pyswarm service ps {name}",
         )
         return
-    flags["security_opt"] = with_profiles_read(flags["security_opt"], read_text)
+    flags["security_opt"] = inline_seccomp_profiles(flags["security_opt"], read_text)
     echo_warnings(preference_warnings(map(parse_preference, flags["placement_pref_add"])))
     changes = {name: lambda row: changed_spec(row.service.spec, flags, os.environ, current_replicas=row.desired)}
     run_and_follow(
@@ -150,7 +150,7 @@ async def _goal(client: ControlClient, service: Service, *, detach: bool, is_rol
     """Return the goal to wait for. With --detach the service's tasks are not listed: there may be 100,000."""
     if detach:
         return Goal(service.id, service.spec.name)
-    return await goal_before(client, service.id, service.spec.name, is_rollback=is_rollback)
+    return await prepare_goal(client, service.id, service.spec.name, is_rollback=is_rollback)
 
 
 async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False, detach: bool, quiet: bool) -> None:

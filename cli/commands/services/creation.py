@@ -13,7 +13,7 @@ from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
 from pyswarm.cli.commands.shared import echo_warnings, read_text
 from pyswarm.cli.flags.env_file import parse_env_file
-from pyswarm.cli.flags.privileges import with_profiles_read
+from pyswarm.cli.flags.privileges import inline_seccomp_profiles
 from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.flags.values import parse_preference
 from pyswarm.cli.progress.convergence import Goal
@@ -39,7 +39,7 @@ def create_service(
     resolve = NEVER if flags.pop("no_resolve_image") else ALWAYS
     from_files = [entry for name in flags["env_file"] for entry in parse_env_file(name, read_text(name))]
     flags["env"] = (*from_files, *flags["env"])
-    flags["security_opt"] = with_profiles_read(flags["security_opt"], read_text)
+    flags["security_opt"] = inline_seccomp_profiles(flags["security_opt"], read_text)
     name = flags["name"] or _generate_name(image)
     spec = new_spec(name=name, image=image, args=args, flags=flags, environment=os.environ)
     validate_service_spec(spec)

@@ -8,7 +8,7 @@ import click
 
 from pyswarm.cli.commands.shared import echo_warnings, read_bytes, read_text
 from pyswarm.cli.compose import StackData, StackFile, parse_dot_env, parse_stack
-from pyswarm.cli.compose.interpolation import UnreadVariables
+from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.cli.records import StackChange
 from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
@@ -50,7 +50,7 @@ def parse_texts(
         read_text=relative_reader(files),
         folder=str(_base_directory(files).absolute()),
         # With `--env-file`, Docker Compose does not read `.env` either.
-        unread=UnreadVariables() if has_env_files else _ignored_dot_env(_base_directory(files) / ".env", environment),
+        unread=IgnoredDotEnv() if has_env_files else _ignored_dot_env(_base_directory(files) / ".env", environment),
     )
     echo_warnings(parsed.warnings)
     return parsed
@@ -85,14 +85,14 @@ def echo_changes(changes: Sequence[StackChange]) -> None:
             click.echo(f"{change.kind.title()} {change.name} is {change.action}")
 
 
-def _ignored_dot_env(path: Path, environment: Mapping[str, str]) -> UnreadVariables:
+def _ignored_dot_env(path: Path, environment: Mapping[str, str]) -> IgnoredDotEnv:
     """Return the variables in the `.env` file that pyswarm ignores. It is not an input, so errors are ignored."""
     try:
         # `.env` may also be a virtual environment, or a pipe that a password manager fills.
         text = read_text(str(path)) if path.is_file() else ""
-        return UnreadVariables(str(path), parse_dot_env(str(path), text, environment))
+        return IgnoredDotEnv(str(path), parse_dot_env(str(path), text, environment))
     except (InvalidArgument, OSError):
-        return UnreadVariables()
+        return IgnoredDotEnv()
 
 
 def _read_named_text(file: str) -> tuple[str, str]:

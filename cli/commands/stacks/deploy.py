@@ -33,7 +33,7 @@ from pyswarm.cli.compose import merged_text, tree_text
 from pyswarm.cli.flags.service_options import registry_auth_option
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence import Goal
-from pyswarm.cli.progress.follow import goal_before
+from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.settings import Settings, pass_settings
 
 
@@ -116,7 +116,7 @@ async def _deploy(
         services = without_implied_network_on_windows(services, parsed)
         echo_warnings(await unmet_needs(client, services))
         ids = {row.service.spec.name: row.service.id for row in rows}
-        goals_by_name = {} if detach else {n: await goal_before(client, i, n) for n, i in ids.items()}
+        goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
         policy = await policy_of(client, request)
         with explaining_refusals(request, policy):
             changes, warnings = await client.apply_stack(

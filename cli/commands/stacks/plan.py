@@ -26,7 +26,7 @@ from pyswarm.cli.commands.stacks.request import (
     secrets_option,
 )
 from pyswarm.cli.progress.convergence import Goal
-from pyswarm.cli.progress.follow import goal_before
+from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.stack_plan import plan_text
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -99,7 +99,7 @@ def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
 async def _rollback(settings: Settings, name: str, *, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
         ids = {row.service.spec.name: row.service.id for row in await client.services(stack=name)}
-        goals_by_name = {} if detach else {n: await goal_before(client, i, n) for n, i in ids.items()}
+        goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
         changes = await client.rollback_stack(name)
         echo_changes(changes)
         services = [c for c in changes if c.kind == "service" and c.action != "removed"]

@@ -17,7 +17,7 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
 from pyswarm.cli.view.services.tasks import task_name
-from pyswarm.cli.view.table import natural
+from pyswarm.cli.view.table import natural_key
 from pyswarm.common.printable import escape_line, escape_text
 from pyswarm.common.rules.container_choice import check_container_name
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError
@@ -82,7 +82,7 @@ async def _execute_in_all(
         control = ControlClient(relay.channel)
         service = await control.service(service_name)
         listing = await control.tasks(service_ids=[service.id])
-        tasks = sorted((t for t in listing.tasks if t.is_live), key=lambda task: natural(_label(task, listing)))
+        tasks = sorted((t for t in listing.tasks if t.is_live), key=lambda task: natural_key(_label(task, listing)))
         if not tasks:
             raise FailedPrecondition(
                 f"service {service.spec.name} has no running task",

@@ -26,7 +26,7 @@ from pyswarm.cli.commands.volumes.operations import (
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.progress.volume_operation import OperationFollower
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.table import natural
+from pyswarm.cli.view.table import natural_key
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan
 from pyswarm.cli.view.volumes.operations import lost_volumes_notice, not_restored_warning, restore_notice
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -111,7 +111,7 @@ def _restore_all_lost(settings: Settings, *, to_node: str, only: bool, yes: bool
     reports = call(settings, lambda client: client.reports(with_unrecorded=True))
     lost = [report for report in reports if report.is_data_lost]
     restorable = []
-    for report in sorted(lost, key=lambda report: (natural(report.volume.name), report.node)):
+    for report in sorted(lost, key=lambda report: (natural_key(report.volume.name), report.node)):
         if report.volume.policy.target or report.volume.backups:
             restorable.append(report.volume)
         else:

@@ -12,7 +12,7 @@ from pyswarm.cli.compose.containers.privileges import with_privileges
 from pyswarm.cli.compose.containers.variables import ReadText, secret_variables_of, variables_of
 from pyswarm.cli.compose.document import failure
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.interpolation import UnreadVariables
+from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.networks import texts_by_name
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, configs_used, secrets_used
@@ -30,7 +30,7 @@ class ContainerContext(Struct, frozen=True):
 
     stack: str
     environment: Mapping[str, str]
-    unread: UnreadVariables
+    unread: IgnoredDotEnv
     secrets: DeclaredPayloads
     configs: DeclaredPayloads
     sources: MountSources

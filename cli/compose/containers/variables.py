@@ -9,7 +9,7 @@ from typing import NamedTuple
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.dot_env import parse_dot_env
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.interpolation import UnreadVariables
+from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.known_keys import ENV_FILE, SECRET_VARIABLE
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, declared_name
@@ -31,7 +31,7 @@ class _Variable(NamedTuple):
 
 
 def variables_of(
-    container: Section, environment: Mapping[str, str], unread: UnreadVariables, read_text: ReadText, warnings: Warnings
+    container: Section, environment: Mapping[str, str], unread: IgnoredDotEnv, read_text: ReadText, warnings: Warnings
 ) -> tuple[str, ...]:
     """Return NAME=value entries in the order written, without the variables that come from secrets.
 
@@ -86,7 +86,7 @@ def with_env_files_inlined(container: Section, environment: Mapping[str, str], r
     table, location = container.table, container.location
     if not _uses_long_syntax(table.entries.get("env_file")):
         return table
-    values = variables_of(container, environment, UnreadVariables(), read_text, Warnings())
+    values = variables_of(container, environment, IgnoredDotEnv(), read_text, Warnings())
     variables: Node
     if secrets := _secret_entries(container):
         pairs = (text.partition("=") for text in values)

@@ -11,7 +11,7 @@ from pyswarm.cli.dashboard.actions import Action
 from pyswarm.cli.dashboard.pages.status import Status
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, ClusterView, Result
-from pyswarm.cli.view.table import natural
+from pyswarm.cli.view.table import natural_key
 
 T = TypeVar("T")
 
@@ -172,7 +172,7 @@ def listing(request: Request, noun: str, columns: Sequence[Column], entries: Ite
     matching = [item for item in entries if matches(request.query, item.name, *item.cells, *item.services)]
     if not matching:
         return no_matches(request, noun) if request.query else empty(f"No {noun}")
-    matching.sort(key=lambda item: natural(item.name))
+    matching.sort(key=lambda item: natural_key(item.name))
     rows = []
     for entry in page_of(matching, request):
         name = h.a(href=entry.url)[entry.name] if entry.url else entry.name

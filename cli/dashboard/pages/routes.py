@@ -20,7 +20,7 @@ from pyswarm.cli.view.services.routes import (
     certificate_state,
     expiry_date,
 )
-from pyswarm.common.values.human import ago, length
+from pyswarm.common.values.human import ago, human_duration
 from pyswarm.common.values.routes import format_address, is_wildcard
 from pyswarm.proto.model.routes import CertificateStatus, Route
 
@@ -119,5 +119,5 @@ def _expiry(certificate: CertificateStatus | None, now: float) -> h.Node:
     if certificate is None or not certificate.expires_at:
         return None
     remaining = certificate.expires_at - now
-    relative = f"in {length(remaining)}" if remaining > 0 else ago(certificate.expires_at, now)
+    relative = f"in {human_duration(remaining)}" if remaining > 0 else ago(certificate.expires_at, now)
     return [expiry_date(certificate), " ", h.span(".muted")[f"({relative.lower()})"]]

@@ -10,7 +10,7 @@ from pyswarm.cli.dashboard.pages.figures import age, count
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, BackupsQuery, ClusterView, NodeVolumes, NodeVolumesQuery, Query
-from pyswarm.cli.view.table import natural
+from pyswarm.cli.view.table import natural_key
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview, cluster_volume_problems
 from pyswarm.cli.view.volumes.cluster_volumes import standby_summary, state_summary, usage_summary
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, last_backup_at
@@ -121,7 +121,7 @@ def _volumes(view: ClusterView, request: Request, overview: BackupOverview) -> h
         return ui.empty("No volume has backups", ui.with_code(hint))
     reports = [
         report
-        for report in sorted(overview.volumes, key=lambda report: (natural(report.volume.name), report.node))
+        for report in sorted(overview.volumes, key=lambda report: (natural_key(report.volume.name), report.node))
         if ui.matches(request.query, report.volume.name, report.node, report.volume.policy.target)
         and (request.show != "problems" or _volume_status(report).is_problem)
     ]

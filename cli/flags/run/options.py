@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 import click
 
 from pyswarm.cli.command_classes import Decorator, all_of
-from pyswarm.cli.flags.types import BYTES, COUNT, CPUS, DURATION, SWAP, WHOLE
+from pyswarm.cli.flags.types import BYTES, COUNT, CPUS, DURATION, INT, SWAP
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.common.docker_api.times import nanoseconds
@@ -35,11 +35,9 @@ class Option(NamedTuple):
 LIMITS: Final = (
     Option("--blkio-weight", COUNT, "Block IO relative weight, between 10 and 1000", "HostConfig.BlkioWeight"),
     Option("--cpu-period", COUNT, "CPU CFS period in microseconds", "HostConfig.CpuPeriod"),
-    Option("--cpu-quota", WHOLE, "Limit the CPU CFS quota, in microseconds per period", "HostConfig.CpuQuota"),
+    Option("--cpu-quota", INT, "Limit the CPU CFS quota, in microseconds per period", "HostConfig.CpuQuota"),
     Option("--cpu-rt-period", COUNT, "CPU real-time period in microseconds", "HostConfig.CpuRealtimePeriod"),
-    Option(
-        "--cpu-rt-runtime", WHOLE, "Limit the CPU real-time runtime in microseconds", "HostConfig.CpuRealtimeRuntime"
-    ),
+    Option("--cpu-rt-runtime", INT, "Limit the CPU real-time runtime in microseconds", "HostConfig.CpuRealtimeRuntime"),
     Option("-c --cpu-shares", COUNT, "CPU shares (relative weight; default 1024)", "HostConfig.CpuShares"),
     Option("--cpus", CPUS, "Number of CPUs", "HostConfig.NanoCpus"),
     Option("--cpuset-cpus", "0-3,5", "CPUs in which to allow execution", "HostConfig.CpusetCpus"),
@@ -47,7 +45,7 @@ LIMITS: Final = (
     Option("-m --memory", BYTES, "Memory limit", "HostConfig.Memory"),
     Option("--memory-reservation", BYTES, "Memory soft limit", "HostConfig.MemoryReservation"),
     Option("--memory-swap", SWAP, "Limit of memory plus swap; -1 for unlimited swap", "HostConfig.MemorySwap"),
-    Option("--pids-limit", WHOLE, "Limit the number of processes; 0 or -1 for unlimited", "HostConfig.PidsLimit"),
+    Option("--pids-limit", INT, "Limit the number of processes; 0 or -1 for unlimited", "HostConfig.PidsLimit"),
     Option("--restart", "POLICY", "Restart policy: no, always, unless-stopped or on-failure[:TIMES] (default no)"),
 )
 """The options that `container update` can change."""
@@ -86,7 +84,7 @@ _PROCESS: Final = (
     ),
     Option("--stop-signal", "SIGNAL", "Signal to stop the container (default: the image's)", "StopSignal"),
     Option(
-        "--stop-timeout", WHOLE, "Seconds from the stop signal to SIGKILL; -1 waits forever (default 10)", "StopTimeout"
+        "--stop-timeout", INT, "Seconds from the stop signal to SIGKILL; -1 waits forever (default 10)", "StopTimeout"
     ),
     Option("-t --tty", "", "Allocate a pseudo-TTY", "Tty"),
     Option("-u --user", "USER[:GROUP]", "Username or UID, and optionally a group", "User"),
@@ -204,9 +202,9 @@ _CONFINEMENT: Final = (
     Option(
         "--ipc", "MODE", "IPC mode: host, none, shareable or container:NAME (default private)", "HostConfig.IpcMode"
     ),
-    Option("--memory-swappiness", WHOLE, "Tune container memory swappiness (0 to 100)", "HostConfig.MemorySwappiness"),
+    Option("--memory-swappiness", INT, "Tune container memory swappiness (0 to 100)", "HostConfig.MemorySwappiness"),
     Option("--oom-kill-disable", "", "Disable the OOM killer", "HostConfig.OomKillDisable"),
-    Option("--oom-score-adj", WHOLE, "Tune the host's OOM preferences (-1000 to 1000)", "HostConfig.OomScoreAdj"),
+    Option("--oom-score-adj", INT, "Tune the host's OOM preferences (-1000 to 1000)", "HostConfig.OomScoreAdj"),
     Option("--pid", "MODE", "PID namespace to use: host or container:NAME", "HostConfig.PidMode"),
     Option(
         "--privileged", "", "Give extended privileges and all host devices to this container", "HostConfig.Privileged"
@@ -225,7 +223,7 @@ _CONFINEMENT: Final = (
     Option("--uts", "host", "UTS namespace to use: host shares the node's hostname", "HostConfig.UTSMode"),
 )
 
-CREATION: Final = (*_PROCESS, *_NETWORK, *_FILES, *_HEALTH, *LIMITS, *_CONFINEMENT)
+CREATE_OPTIONS: Final = (*_PROCESS, *_NETWORK, *_FILES, *_HEALTH, *LIMITS, *_CONFINEMENT)
 
 _FOR_WINDOWS: Final = ("--cpu-count", "--cpu-percent", "--io-maxbandwidth", "--io-maxiops", "--isolation")
 UNSUPPORTED: Final = (

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.flags.run.networks import network_fields, port_fields
-from pyswarm.cli.flags.run.options import CREATION, LIMITS, Json, body_fields
+from pyswarm.cli.flags.run.options import CREATE_OPTIONS, LIMITS, Json, body_fields
 from pyswarm.cli.flags.values import parse_env, parse_labels, parse_mount
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.json_object import JsonObject
@@ -63,7 +63,7 @@ def new_container(flags: Flags, image: str, command: Sequence[str], caller: Call
 
 
 def _body(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> Json:
-    body = body_fields(CREATION, flags)
+    body = body_fields(CREATE_OPTIONS, flags)
     body |= {
         "Image": image,
         "Cmd": list(command) or None,

@@ -69,8 +69,8 @@ class Payloads:
         max_bytes = BYTES_MAX["secret" if is_secret else "config"]
         if len(content) > max_bytes:
             remedy = "Put large files into the image."
-            source.holders[key].error(key, f"has {len(content):,} bytes; the maximum is {max_bytes:,}", remedy)
-        self._declared[payload] = _Declared(content, source.holders[key].position(key), owner.name)
+            source.sections[key].error(key, f"has {len(content):,} bytes; the maximum is {max_bytes:,}", remedy)
+        self._declared[payload] = _Declared(content, source.sections[key].position(key), owner.name)
         return payload
 
     def declare_certificate(self, owner: KeyValues) -> Payload:
@@ -79,7 +79,7 @@ class Payloads:
         payload = Payload("secrets", self._name(f"{owner.name}_pem", subject, is_unique=False))
         if payload not in self._declared:
             content = b"".join(owner.data[key].rstrip() + b"\n" for key in TLS_KEYS)
-            self._declared[payload] = _Declared(content, self._objects[subject].holders["tls.crt"].location)
+            self._declared[payload] = _Declared(content, self._objects[subject].sections["tls.crt"].location)
         return payload
 
     def declare_inline(self, name: str, content: str, location: FilePosition, *, is_template: bool) -> Payload:
@@ -109,20 +109,20 @@ class Payloads:
 
 
 class _KeyValueObject:
-    """A ConfigMap or Secret. `holders` maps each key to the section that defines it, such as `data`."""
+    """A ConfigMap or Secret. `sections` maps each key to the section that defines it, such as `data`."""
 
     def __init__(self, manifest: Manifest) -> None:
         is_secret = manifest.kind == "Secret"
         encoded, plain = ("data", "stringData") if is_secret else ("binaryData", "data")
         data: dict[str, bytes] = {}
-        self.holders: dict[str, Reader] = {}
+        self.sections: dict[str, Reader] = {}
         for parent, key, text in _entries(manifest.root, encoded):
-            data[key], self.holders[key] = _decoded(parent, key, text, plain), parent
+            data[key], self.sections[key] = _decoded(parent, key, text, plain), parent
         binary_keys = frozenset(() if is_secret else data)
         for parent, key, text in _entries(manifest.root, plain):
             if key in data and not is_secret:
                 parent.error(key, "is also in binaryData", "Remove one of them.")
-            data[key], self.holders[key] = text.encode(errors="replace"), parent
+            data[key], self.sections[key] = text.encode(errors="replace"), parent
         data = dict(sorted(data.items()))
         self.values = KeyValues("Secret" if is_secret else "ConfigMap", manifest.name, data, binary_keys)
         self.spellings = Counter(key.lower() for key in data)

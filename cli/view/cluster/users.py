@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from pyswarm.cli.view.pretty import render_fields
-from pyswarm.cli.view.table import SHORT_ID, Row, column, natural
+from pyswarm.cli.view.table import SHORT_ID, Row, column, natural_key
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, utc_time
@@ -39,13 +39,13 @@ def filter_users(users: Sequence[User], filters: Filters, *, now: float) -> list
     matching = [
         user
         for user in users
-        if filters.begins("id", user.id)
-        and filters.begins("name", user.spec.name)
+        if filters.prefix("id", user.id)
+        and filters.prefix("name", user.spec.name)
         and filters.exact("role", user.spec.role.name.lower())
         and filters.exact("stack", *user.spec.stacks)
         and filters.exact("status", user_status(user, now=now))
     ]
-    return sorted(matching, key=lambda user: natural(user.spec.name))
+    return sorted(matching, key=lambda user: natural_key(user.spec.name))
 
 
 def user_row(user: User, *, now: float) -> Row:

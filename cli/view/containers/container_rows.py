@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from pyswarm.cli.view.table import Row, column
 from pyswarm.common.docker_api.times import rfc3339_micros
-from pyswarm.common.values.human import ago, length, size
+from pyswarm.common.values.human import ago, human_duration, size
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.v1 import local_pb2
 
@@ -80,7 +80,7 @@ def status_of(container: StoredContainer, now: float) -> str:
         return f"{container.state.capitalize()} ({container.exit_code}) {ago(container.finished_at, now)}"
     if container.state == "created":
         return "Created"
-    return f"Up {length(max(0.0, now - container.started_at))}{_status_suffix(container)}"
+    return f"Up {human_duration(max(0.0, now - container.started_at))}{_status_suffix(container)}"
 
 
 def _status_suffix(container: StoredContainer) -> str:

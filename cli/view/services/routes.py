@@ -11,7 +11,7 @@ from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
-from pyswarm.common.values.human import length
+from pyswarm.common.values.human import human_duration
 from pyswarm.common.values.routes import ANY_HOST
 from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route, is_lets_encrypt
 
@@ -86,7 +86,7 @@ def expiry_date(certificate: CertificateStatus) -> str:
 def certificate_failure(certificate: CertificateStatus, now: float) -> str:
     failure = certificate.error.removesuffix(".")
     if failure and certificate.next_attempt_at > now:
-        return f"{failure}; next attempt in {length(certificate.next_attempt_at - now).lower()}"
+        return f"{failure}; next attempt in {human_duration(certificate.next_attempt_at - now).lower()}"
     return failure
 
 
@@ -118,8 +118,8 @@ def filter_routes(reports: Iterable[RouteReport], filters: Filters, now: float) 
     return [
         report
         for report in reports
-        if filters.part("host", report.route.host or ANY_HOST)
-        and filters.begins("service", report.service_name)
+        if filters.substring("host", report.route.host or ANY_HOST)
+        and filters.prefix("service", report.service_name)
         and filters.exact("protocol", report.route.protocol)
         and filters.exact("certificate", certificate_state(report.certificate, now))
     ]

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from pyswarm.cli.view.pretty import Field, render_fields
-from pyswarm.cli.view.table import Row, column, natural
+from pyswarm.cli.view.table import Row, column, natural_key
 from pyswarm.common.docker_api.cluster.list_filters import payload_matches
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
@@ -36,7 +36,7 @@ def payload_row(payload: Payload, *, now: float) -> Row:
 def filter_payloads(payloads: Sequence[Payload], filters: Filters) -> list[Payload]:
     """Return the secrets or configs that match every filter (id prefix, name prefix, label), sorted by name."""
     matching = [payload for payload in payloads if payload_matches(payload, filters)]
-    return sorted(matching, key=lambda payload: natural(payload.spec.name))
+    return sorted(matching, key=lambda payload: natural_key(payload.spec.name))
 
 
 def payload_pretty(payload: Payload) -> str:

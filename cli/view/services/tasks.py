@@ -2,7 +2,7 @@
 
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.ports import ports_text
-from pyswarm.cli.view.table import SHORT_ID, Row, column, natural
+from pyswarm.cli.view.table import SHORT_ID, Row, column, natural_key
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.values.human import ago
@@ -31,7 +31,7 @@ def task_rows(task_list: TaskList, *, now: float, no_trunc: bool = False, no_res
     rows: list[Row] = []
     previous = ""
     update_waits = _update_waits(task_list)
-    for task in sorted(task_list.tasks, key=lambda t: (natural(task_name(t, task_list)), -t.created_at, t.id)):
+    for task in sorted(task_list.tasks, key=lambda t: (natural_key(task_name(t, task_list)), -t.created_at, t.id)):
         name = task_name(task, task_list, no_resolve=no_resolve)
         row = _row(task, _HISTORY + name if name == previous else name, task_list, now, no_trunc, no_resolve)
         reason, update_wait = wait_reason(task, with_detail=no_trunc), update_waits.get(task.id, "")

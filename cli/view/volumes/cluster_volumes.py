@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from pyswarm.cli.view.table import Column, Row, column, natural
+from pyswarm.cli.view.table import Column, Row, column, natural_key
 from pyswarm.cli.view.volumes.local_volumes import StoredVolume, volume_row
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, backup_summary
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
@@ -65,7 +65,7 @@ def cluster_volume_rows(
             "Backup": backup_summary(report, now),
             "Services": ",".join(info.status.services),
         }
-        for report in sorted(reports, key=lambda report: natural(report.volume.name))
+        for report in sorted(reports, key=lambda report: natural_key(report.volume.name))
         if (info := report.cluster_info) and info.matches(filters)
     ]
 
@@ -85,7 +85,7 @@ def pool_rows(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) -> l
             "Standbys": standbys[pool.node_id],
             "Copies": copies[pool.node_id],
         }
-        for pool in sorted(pools, key=lambda pool: natural(pool.node_name))
+        for pool in sorted(pools, key=lambda pool: natural_key(pool.node_name))
     ]
 
 
@@ -110,7 +110,9 @@ def pool_warnings(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) 
     """Warn about nodes that have volumes but whose pools are missing from the list."""
     listed_ids = {pool.node_id for pool in pools}
     infos = (info for report in reports if (info := report.cluster_info) and info.cluster.epoch)
-    missing = sorted({info.volume.node_name for info in infos if info.volume.node_id not in listed_ids}, key=natural)
+    missing = sorted(
+        {info.volume.node_name for info in infos if info.volume.node_id not in listed_ids}, key=natural_key
+    )
     if not missing:
         return []
     return [

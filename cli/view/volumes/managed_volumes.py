@@ -10,7 +10,7 @@ from pyswarm.cli.view.table import SHORT_ID, Row, column
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.rules.state_reasons import copy_origin
-from pyswarm.common.values.human import ago, length, size
+from pyswarm.common.values.human import ago, human_duration, size
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import (
     Backup,
@@ -203,7 +203,7 @@ def backup_details(backup: Backup) -> str:
 
 
 def _copy_fields(copy: VolumeCopy, now: float) -> dict[str, str]:
-    expiry = f"expires in {length(copy.expires_at - now).lower()}" if copy.expires_at else ""
+    expiry = f"expires in {human_duration(copy.expires_at - now).lower()}" if copy.expires_at else ""
     origin = f"the data before the volume was {copy.reason}" if copy_origin(copy).code else copy.reason
     diverged = "diverged (may have writes that the volume lacks)" * copy.is_diverged
     details = ", ".join(filter(None, (origin, diverged, _COPY_STATES.get(copy.state, expiry))))

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from pyswarm.cli.view.disk_usage import KIND_COLUMNS, totals_row
-from pyswarm.cli.view.table import Column, Row, column, natural
+from pyswarm.cli.view.table import Column, Row, column, natural_key
 from pyswarm.cli.view.volumes.cluster_volumes import cluster_volume_rows
 from pyswarm.cli.view.volumes.local_volumes import stored_volume, volume_row
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, backup_summary
@@ -101,7 +101,7 @@ def _lost_volume_row(report: VolumeReport, node_names: Mapping[str, str], filter
 
 
 def _row_order(row: Row) -> tuple[object, ...]:
-    return natural(row["Name"]), natural(row["Node"])
+    return natural_key(row["Name"]), natural_key(row["Node"])
 
 
 def node_totals_rows(

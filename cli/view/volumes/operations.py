@@ -5,7 +5,7 @@ from typing import Final
 
 from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.cli.view.volumes.managed_volumes import HistoryEntry, RestorePlan, VolumeReport, select_history_entry
-from pyswarm.common.values.human import ago, length, size
+from pyswarm.common.values.human import ago, human_duration, size
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
@@ -103,7 +103,7 @@ def retained_copy_lines(operation: VolumeOperation, report: VolumeReport, nodes:
         elif node.status.state is NodeState.DOWN:
             yield f"If {hostname} returns with the previous data of {name}, that is kept as copy {copy.id[:SHORT_ID]}."
         elif not was_missing:
-            lifetime = f" for {length(copy.expires_at - copy.created_at)}" if copy.expires_at else ""
+            lifetime = f" for {human_duration(copy.expires_at - copy.created_at)}" if copy.expires_at else ""
             yield (
                 f"The previous data of {name} on {hostname} is kept{lifetime}. "
                 f"To delete it: pyswarm volume discard {name} {copy.id[:SHORT_ID]}"

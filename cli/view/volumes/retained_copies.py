@@ -10,7 +10,7 @@ from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.common.rules.disk_totals import Totals
 from pyswarm.common.values.human import ago, size
 
-OLD_SECONDS: Final = 7 * 86_400
+FORGOTTEN_AFTER_SECONDS: Final = 7 * 86_400
 RETAINED_COPIES: Final = "Retained Copies"
 """The value of the TYPE column in `system df --nodes`."""
 
@@ -38,7 +38,7 @@ def copies_notice(report: VolumeReport, *, now: float) -> CopiesNotice | None:
     if may_need_copies(report):
         return CopiesNotice(message, f"Delete none. {KEEP_REMEDY} {history}", False)
     created_at = min(copy.created_at for copy in copies)
-    if is_old := now - created_at >= OLD_SECONDS:
+    if is_old := now - created_at >= FORGOTTEN_AFTER_SECONDS:
         message += f", {'the oldest ' * (len(copies) > 1)}from {ago(created_at, now)}"
     remedy = f"{history} Once you have checked the volume's data, `pyswarm volume discard {name} ID` deletes one."
     return CopiesNotice(message, remedy, is_old)

@@ -4,7 +4,7 @@ import stat
 from collections.abc import Sequence
 from typing import Final
 
-from pyswarm.cli.view.table import Row, column, natural
+from pyswarm.cli.view.table import Row, column, natural_key
 from pyswarm.cli.view.volumes.managed_volumes import backup_details
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, size
@@ -45,7 +45,7 @@ def volume_rows(volumes: Sequence[pb.TargetVolume]) -> list[Row]:
             "Status": "removed" if volume.is_removed else "exists",
             "Node": volume.node_name,
         }
-        for volume in sorted(volumes, key=lambda volume: (natural(volume.name), volume.is_removed))
+        for volume in sorted(volumes, key=lambda volume: (natural_key(volume.name), volume.is_removed))
     ]
 
 

@@ -42,8 +42,8 @@ def stack_in(filters: Filters) -> str:
 def service_matches(service: Service, filters: Filters) -> bool:
     spec = service.spec
     return (
-        filters.begins("id", service.id)
-        and filters.begins("name", spec.name, spec.name.lower())
+        filters.prefix("id", service.id)
+        and filters.prefix("name", spec.name, spec.name.lower())
         and filters.exact("mode", spec.mode.name)
         and filters.exact("runtime", "container")
         and filters.labels(spec.labels)
@@ -67,9 +67,9 @@ def task_matches(
     is_current = service is not None and task.spec_version == service.spec_version
     return (
         filters.exact("desired-state", task.desired_state.name.lower())
-        and filters.begins("id", task.id)
+        and filters.prefix("id", task.id)
         and (
-            filters.begins("name", f"{name}.{task.slot or task.node_id}.{task.id}")
+            filters.prefix("name", f"{name}.{task.slot or task.node_id}.{task.id}")
             or any_refers_to(
                 filter(service_in, filters.values("name")), task_candidate(task, service, node, former_name=name)
             )
@@ -82,8 +82,8 @@ def task_matches(
 
 def node_matches(node: Node, filters: Filters) -> bool:
     return (
-        filters.begins("id", node.id)
-        and filters.begins("name", node.description.hostname, node.spec.name)
+        filters.prefix("id", node.id)
+        and filters.prefix("name", node.description.hostname, node.spec.name)
         and filters.exact("role", node.role.name.lower())
         and filters.exact("membership", "accepted")
         and filters.labels(node.description.engine_labels)
@@ -94,8 +94,8 @@ def node_matches(node: Node, filters: Filters) -> bool:
 def payload_matches(payload: Secret | Config, filters: Filters) -> bool:
     name = payload.spec.name
     return (
-        filters.begins("id", payload.id)
-        and filters.begins("name", name)
+        filters.prefix("id", payload.id)
+        and filters.prefix("name", name)
         and filters.exact("names", name)
         and filters.labels(payload.spec.labels)
     )

@@ -71,8 +71,8 @@ class WriteMethods:
                 results += written or [await self._write_alone(writes[rest.start], decisions[rest.start])]
             return results
 
-    def _serialized_if(self, depends_on_others: bool) -> AbstractAsyncContextManager[None]:
-        return self._writer.serialized() if depends_on_others else nullcontext()
+    def _serialized_if(self, uses_shared_resources: bool) -> AbstractAsyncContextManager[None]:
+        return self._writer.serialized() if uses_shared_resources else nullcontext()
 
     async def _write_batched(
         self, writes: Sequence[pb.ClusterWrite], decisions: Sequence[Decide]
@@ -119,7 +119,7 @@ def update_depends_on_others(request: pb.UpdateServiceRequest) -> bool:
 
 def spec_depends_on_others(spec: types_pb2.ServiceSpec) -> bool:
     # The message has the same fields as the model type, so it need not be decoded twice.
-    return services.depends_on_others(cast("ServiceSpec", spec))
+    return services.uses_shared_resources(cast("ServiceSpec", spec))
 
 
 def _decision(write: pb.ClusterWrite, new_id: NewId, clock: Clock, rights: Rights) -> Decide:

@@ -132,7 +132,7 @@ class TargetBackupsServicer:
 
         reader = await self._reader(request)
         target, main = reader.target.id, await reader.backup_of(await reader.one_volume(), request.id)
-        others = contents.made_together(self._store.view, target, main.snapshot.operation_id)
+        others = contents.backups_of_operation(self._store.view, target, main.snapshot.operation_id)
         others.pop(main.volume, None)
         volumes = [main.volume, *others]
         contents.check_protectable(self._store.view, target, volumes)

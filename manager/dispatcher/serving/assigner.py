@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.assignments import NO_DIFFERENCE, Assignments, assignments_of, difference
 from pyswarm.manager.dispatcher.networks.sent_networks import SentNetworks
-from pyswarm.manager.dispatcher.resume import digests_of, stored_statuses, without_held
+from pyswarm.manager.dispatcher.resume import digests_of, stored_statuses, without_unchanged
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.image_watch import ImageSession
 from pyswarm.manager.dispatcher.serving.messages import PendingMessage, assignments_messages
@@ -129,7 +129,7 @@ class Assigner:
         if self._resume_digests:
             message = replace(
                 message,
-                changed=without_held(changed, self._resume_digests),
+                changed=without_unchanged(changed, self._resume_digests),
                 is_resumed=True,
                 stored_statuses=stored_statuses(self.sent.tasks.values()),
             )

@@ -46,7 +46,7 @@ T = TypeVar("T")
 EVENTS_PER_YIELD = 500
 """Events routed before yielding to the event loop."""
 
-FEW_NODES = 2
+SMALL_CLUSTER_SESSIONS = 2
 """With at most this many sessions, a join or leave may change whether the cluster has a single node."""
 
 CONCURRENT_ASSIGNERS_MAX = 8
@@ -178,7 +178,7 @@ class Dispatcher:
                     self._wake(holder_id)
         elif isinstance(event.object, Node):
             self.images.recheck_holders()
-            if event.action != "update" and len(self._assignment_listeners) <= FEW_NODES:
+            if event.action != "update" and len(self._assignment_listeners) <= SMALL_CLUSTER_SESSIONS:
                 self._wake_all(WakeReason.TASKS)  # a single node does not listen for image peers
             if event.action == "create":
                 self.nodes.admitted(event.object)

@@ -163,7 +163,7 @@ class IdentityGuard:
             for woken in self._waiting[node_id].values():
                 woken.set()
 
-    def restarts(self, node_id: str) -> None:
+    def note_restart(self, node_id: str) -> None:
         """The holder has announced a restart of its worker."""
         if (holder := self._holders.get(node_id)) is not None:
             holder.is_restarting = True

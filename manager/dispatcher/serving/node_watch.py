@@ -61,7 +61,7 @@ class SessionEnd:
         self.is_over = False
         self._waiting: set[asyncio.Event] = set()
 
-    def wakes(self, woken: asyncio.Event) -> Callable[[], None]:
+    def subscribe(self, woken: asyncio.Event) -> Callable[[], None]:
         """Set `woken` when the session is over; return a function that unsubscribes."""
         self._waiting.add(woken)
         return lambda: self._waiting.discard(woken)
@@ -355,7 +355,7 @@ class NodeWatch:
         """Wait longer for a node whose agent is restarting while its tasks keep running. Raises SessionOver."""
         self.check(node_id, session_id)
         self._liveness.pause(node_id, now=self._now())
-        self.identities.restarts(node_id)
+        self.identities.note_restart(node_id)
         await self._writer.update(partial(self._plan_restart, node_id, session_id), attempts=20)
 
     def _plan_restart(self, node_id: str, session_id: str, snapshot: Snapshot) -> Plan:

@@ -58,7 +58,7 @@ class Session:
         """Answer `requests` and send updates until the session is over."""
         stops = (
             self._dispatcher.listen_to_session_updates(self._caller.node_id, self._on_update),
-            self._end.wakes(self._woken),
+            self._end.subscribe(self._woken),
         )
         self._spawn(self._listen(requests))
         self._spawn(self._assigner.run(self._assign))

@@ -20,7 +20,7 @@ from pyswarm.proto.model.spec import ConfigReference, ContainerSpec, SecretRefer
 R = TypeVar("R", SecretReference, ConfigReference)
 
 
-def with_files_of(template: TaskSpec, current: TaskSpec) -> TaskSpec:
+def with_in_place_files(template: TaskSpec, current: TaskSpec) -> TaskSpec:
     """Return a task's template with the versions of files that its service, now at `current`, replaces in place."""
     main, companions = _with_files(template.container_spec, current.container_spec), template.companions
     if companions:
@@ -38,7 +38,7 @@ def effective_template(service: Service | None, revision: Revision) -> TaskSpec:
     """Return the template that a revision's tasks run with. `service` is None if it was removed."""
     if service is None or service.spec_version == revision.spec_version:
         return revision.task_template
-    return with_files_of(revision.task_template, service.spec.task_template)
+    return with_in_place_files(revision.task_template, service.spec.task_template)
 
 
 def _with_files(container: ContainerSpec, current: ContainerSpec) -> ContainerSpec:

@@ -9,7 +9,7 @@ and even if the service's update is held up. Changes that also affect the contai
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import without_cluster_options
-from pyswarm.manager.orchestrator.updates.in_place import with_files_of
+from pyswarm.manager.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task
 from pyswarm.proto.model.spec import Placement
@@ -35,5 +35,5 @@ def differs_only_in_placement(revision: Revision, service: Service) -> bool:
     if revision.ports != service.ports:
         return False
     template = without_cluster_options(service.spec.task_template)
-    old = with_files_of(without_cluster_options(revision.task_template), template)
+    old = with_in_place_files(without_cluster_options(revision.task_template), template)
     return replace(old, placement=Placement()) == replace(template, placement=Placement())

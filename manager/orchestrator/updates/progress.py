@@ -24,7 +24,7 @@ from pyswarm.common.rules.task_waits import progress_due_at, waits_for_volume_op
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.orchestrator.updates.port_waits import port_deadline
-from pyswarm.manager.orchestrator.updates.retry import awaits_restart, given_up_task, last_exited_task
+from pyswarm.manager.orchestrator.updates.retry import awaits_restart, last_exited_task, last_failed_attempt
 from pyswarm.manager.tasks.conditions import is_node_fault, was_stopped_for_volume
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import UpdateConfig
@@ -74,7 +74,7 @@ def progress_of(
     proven_at = 0.0
     for slot in taken:
         if retries:
-            failed = given_up_task(service, slot, now=now)
+            failed = last_failed_attempt(service, slot, now=now)
         else:
             failed = _broken_task(service, slot, config, now) or stalled.get(slot.key)
         settled_before = settled

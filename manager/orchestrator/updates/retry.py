@@ -41,7 +41,7 @@ def awaits_restart(service: Service, slot: Slot) -> bool:
     return slot.newest.is_wanted and _has_exited(service, slot.newest)
 
 
-def given_up_task(service: Service, slot: Slot, *, now: float) -> Task | None:
+def last_failed_attempt(service: Service, slot: Slot, *, now: float) -> Task | None:
     """Return the slot's failed new task if the restart policy allows no other. A resumed update ignores it."""
     task = slot.newest
     if not _has_exited(service, task) or task.created_at < service.update_status.started_at:

@@ -28,8 +28,8 @@ from pyswarm.manager.orchestrator.updates.pending_revision import differs_only_i
 from pyswarm.manager.orchestrator.updates.progress import UpdateProgress, allowed_by_canary, is_overdue, progress_of
 from pyswarm.manager.orchestrator.updates.retry import (
     awaits_restart,
-    given_up_task,
     is_proven,
+    last_failed_attempt,
     restarts_beside_old_task,
     retry_reason,
 )
@@ -91,7 +91,7 @@ def _is_left_to_restart_policy(service: Service, slot: Slot, now: float) -> bool
     """Whether a slot with only its old task keeps its place in the update, instead of being taken again at once."""
     if not restarts_beside_old_task(service, slot):
         return False
-    return awaits_restart(service, slot) or given_up_task(service, slot, now=now) is not None
+    return awaits_restart(service, slot) or last_failed_attempt(service, slot, now=now) is not None
 
 
 def _with_retry_reason(service: Service, progress: UpdateProgress, config: UpdateConfig) -> Service:

@@ -5,7 +5,7 @@ the old one runs, and the old one runs until there is a new one (swarm-pitfalls.
 stop-first. A task that would not fit either way is left waiting, since stopping the old one would not help.
 """
 
-from pyswarm.manager.allocator.addresses import full_network
+from pyswarm.manager.allocator.addresses import full_network_name
 from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.slots import Slot
@@ -67,7 +67,7 @@ class StartFirstCapacity:
 
     def _frees_needed_address(self, waiting: Task, revision: Revision, old_revision: Revision) -> bool:
         """Whether the old task is on the network that has no address for the new one, if there is such a network."""
-        if not (name := full_network(waiting)):
+        if not (name := full_network_name(waiting)):
             return True
         shared = {network.id for network in networks_of(self._snapshot, old_revision.task_template)}
         networks = networks_of(self._snapshot, revision.task_template)

@@ -178,7 +178,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
             offset -= 1
         self._covered += self._drop_before(offset)
 
-    def take_covered(self) -> list[Entry]:
+    def take_compacted(self) -> list[Entry]:
         """Return the compacted entries, for the caller to free off the event loop."""
         covered, self._covered = self._covered, []
         return covered

@@ -46,7 +46,7 @@ _BLOCK_BYTES: Final = 4096
 FILL_BYTES: Final = 256 * 1024
 """How many bytes are zero-filled at once: about 0.5 ms of disk time."""
 
-FILL_FOR_BYTES: Final = 48 * 1024
+FILL_FRAME_BYTES_MAX: Final = 48 * 1024
 """Zero-fill only after frames up to this size. For larger ones, writing twice costs more than it saves on each sync."""
 
 
@@ -218,7 +218,7 @@ class Wal:
         """Return the range to zero-fill after the frame that ends at `end`."""
         start = max(self._filled, -(-end // _BLOCK_BYTES) * _BLOCK_BYTES)
         has_enough_zeros = start - end >= FILL_BYTES // 2
-        if has_enough_zeros or end - self._offset > FILL_FOR_BYTES or start >= self._capacity:
+        if has_enough_zeros or end - self._offset > FILL_FRAME_BYTES_MAX or start >= self._capacity:
             return start, start
         self._filled = min(start + FILL_BYTES, self._capacity)
         return start, self._filled

@@ -81,7 +81,7 @@ class GuardContext:
         self.rules = settings.rules
         self.gate = DurabilityGate(network.send, rules=settings.rules)
         self.now = now
-        self.disk_heard_at = now
+        self.disk_progress_at = now
         """When the local disk last completed a write, or had nothing to write."""
         self.core: Core = None  # type: ignore[assignment]
         self.linked: set[str] = set()

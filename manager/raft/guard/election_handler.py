@@ -44,7 +44,7 @@ class ElectionHandler:
     def link_lost(self, raft_id: str) -> None:
         leader = self._context.core.known_leader
         if leader is not None and leader.id == raft_id:
-            self._elections.leader_vanished(self._context.now)
+            self._elections.leader_disconnected(self._context.now)
 
     def yield_elections(self, should_yield: bool) -> None:
         self._elections.should_yield = should_yield
@@ -106,7 +106,7 @@ class ElectionHandler:
         if leader is None or leader != node or not self._context.host.is_voter():
             return
         self._elections.transfer_term = message.term + 1
-        self._elections.leader_lost()
+        self._elections.transfer_announced()
         self._context.deliver(node, {"type": "timeout_now", "term": message.term})
         self._campaign()
 

@@ -124,7 +124,7 @@ class Elections:
         self._deadline = min(self._deadline + seconds, now + self._timeout)
         self.backoff.stalled(seconds, now)
 
-    def leader_lost(self) -> None:
+    def transfer_announced(self) -> None:
         """The leader has announced a leadership transfer."""
         self._leader_heard_at = self._leader_alive_at = float("-inf")
         self._is_term_contested = False
@@ -138,7 +138,7 @@ class Elections:
         """The leader has asked for a pre-vote, so it is silent because it has stepped down."""
         self._has_leader_resigned = True
 
-    def leader_vanished(self, now: float) -> None:
+    def leader_disconnected(self, now: float) -> None:
         """The stream to the leader has ended: it may be dead, and should be deposed soon if it is."""
         self.suspects_leader = True
         self._is_term_contested = False

@@ -13,13 +13,13 @@ from pyswarm.manager.raft.guard.appends import Rewind, Suffix, check_append, mat
 from pyswarm.manager.raft.guard.context import GuardContext
 from pyswarm.manager.raft.guard.core import RaftNode, changing_membership
 from pyswarm.manager.raft.guard.election_handler import ElectionHandler
-from pyswarm.manager.raft.guard.snapshot_traffic import SnapshotIntake
+from pyswarm.manager.raft.guard.snapshot_traffic import IncomingSnapshots
 from pyswarm.manager.raft.records.codec import Append, AppendReply, BadMessage, Heartbeat, HeartbeatReply, SnapshotChunk
 from pyswarm.proto.errors import Internal
 
 
 class FollowerHandler:
-    def __init__(self, context: GuardContext, election_handler: ElectionHandler, intake: SnapshotIntake) -> None:
+    def __init__(self, context: GuardContext, election_handler: ElectionHandler, intake: IncomingSnapshots) -> None:
         self._context = context
         self._election_handler = election_handler
         self._snapshots = intake

@@ -25,7 +25,7 @@ from pyswarm.manager.raft.guard.core import FAIL_REASON, LEADER, PLACEHOLDER_NOD
 from pyswarm.manager.raft.guard.election_handler import ElectionHandler
 from pyswarm.manager.raft.guard.follower import FollowerHandler
 from pyswarm.manager.raft.guard.leader import LeaderHandler
-from pyswarm.manager.raft.guard.snapshot_traffic import SnapshotFeed, SnapshotIntake
+from pyswarm.manager.raft.guard.snapshot_traffic import IncomingSnapshots, OutgoingSnapshots
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     Append,
@@ -73,9 +73,9 @@ class Guard(Transport):  # type: ignore[misc]
             disconnected=self._onNodeDisconnected,
         )
         self._election_handler = ElectionHandler(self._context, entropy)
-        self._intake = SnapshotIntake(self._context, snapshots)
+        self._intake = IncomingSnapshots(self._context, snapshots)
         self._follower = FollowerHandler(self._context, self._election_handler, self._intake)
-        self._leader = LeaderHandler(self._context, SnapshotFeed(self._context, snapshots, entropy))
+        self._leader = LeaderHandler(self._context, OutgoingSnapshots(self._context, snapshots, entropy))
 
     def attach(self, core: Core, *, needs_first_snapshot: bool = False) -> None:
         """Attach the core. With `needs_first_snapshot`, this member accepts no entries before its first snapshot."""
@@ -158,7 +158,7 @@ class Guard(Transport):  # type: ignore[misc]
         """Advance time: campaign if due, or send heartbeats to idle followers. Call it before each tick of the core."""
         self._context.now = now
         if self._context.journal.durable_position == self._context.journal.position:
-            self._context.disk_heard_at = now
+            self._context.disk_progress_at = now
         self._election_handler.decay_backoff()
         if self._context.core.is_leader:
             self._leader.tick()
@@ -184,7 +184,7 @@ class Guard(Transport):  # type: ignore[misc]
 
     def durable(self, now: float) -> None:
         """Release what waited for the journal to be durable up to `journal.durable_position`."""
-        self._context.now = self._context.disk_heard_at = now
+        self._context.now = self._context.disk_progress_at = now
         self._context.gate.release_up_to(self._context.journal.durable_position)
         if self._context.core.is_leader:
             self._leader.report_matches()

@@ -178,7 +178,7 @@ class SnapshotReceiver:
     """Receives one stream at a time; a newer stream replaces a partly received one."""
 
     def __init__(self, store: SnapshotStore, *, rules: Rules = ALL_RULES) -> None:
-        self._checks_order = rules.number_pieces
+        self._checks_order = rules.check_chunk_order
         self._store = store
         self._stream: int | None = None
         self._writer: SnapshotWriter | None = None

@@ -10,7 +10,7 @@ from pyswarm.manager.raft.guard.context import GuardContext
 from pyswarm.manager.raft.guard.core import RaftNode
 from pyswarm.manager.raft.guard.elections import STALL_GRACE_SECONDS
 from pyswarm.manager.raft.guard.progress import NO_APPEND, FollowerProgress
-from pyswarm.manager.raft.guard.snapshot_traffic import SnapshotFeed
+from pyswarm.manager.raft.guard.snapshot_traffic import OutgoingSnapshots
 from pyswarm.manager.raft.records.codec import AppendReply, Heartbeat, HeartbeatReply, Message, SnapshotReply
 from pyswarm.manager.raft.records.membership import majority
 
@@ -19,7 +19,7 @@ DISK_STALL_SECONDS = 10.0
 
 
 class LeaderHandler:
-    def __init__(self, context: GuardContext, feed: SnapshotFeed) -> None:
+    def __init__(self, context: GuardContext, feed: OutgoingSnapshots) -> None:
         self._context = context
         self._feed = feed
         self._round = 0
@@ -78,7 +78,7 @@ class LeaderHandler:
     # -- outgoing messages
 
     def send_append(self, raft_id: str, message: dict[str, Any]) -> None:
-        """Translate the core's append. Rule `limit_under_way` (S16) pauses a follower whose window is full."""
+        """Translate the core's append. Rule `limit_in_flight` (S16) pauses a follower whose window is full."""
         context = self._context
         progress = context.progress[raft_id]
         if "serialized" in message:
@@ -152,7 +152,7 @@ class LeaderHandler:
 
     @property
     def _is_disk_stalled(self) -> bool:
-        return self._context.now - self._context.disk_heard_at > DISK_STALL_SECONDS
+        return self._context.now - self._context.disk_progress_at > DISK_STALL_SECONDS
 
     def _send_heartbeat(self, raft_id: str, progress: FollowerProgress) -> None:
         progress.heartbeat_sent_at = self._context.now

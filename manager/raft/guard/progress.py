@@ -64,7 +64,7 @@ class FollowerProgress:
     @property
     def is_window_full(self) -> bool:
         is_full = self.in_flight_bytes > WINDOW_BYTES or len(self.in_flight) > WINDOW_APPENDS
-        return is_full and self.rules.limit_under_way
+        return is_full and self.rules.limit_in_flight
 
     def is_unanswered(self, now: float) -> bool:
         return self.is_window_full and now - self.answered_at > UNANSWERED_SECONDS
@@ -117,7 +117,7 @@ class FollowerProgress:
         if self.rules.ignore_late_rewinds and reply.sequence <= self.rewound_at:
             return None
         # Never rewind below the match index: a member that lost acknowledged entries must not be trusted again.
-        next_index = max(reply.next_index, self.match + 1) if self.rules.hold_to_acknowledged else reply.next_index
+        next_index = max(reply.next_index, self.match + 1) if self.rules.never_rewind_match else reply.next_index
         self.rewound_at = self.sequence
         self.sent_to = next_index - 1
         return next_index

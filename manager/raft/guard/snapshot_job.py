@@ -60,11 +60,11 @@ class SnapshotJob:
 
     def _write(self, header: SnapshotHeader, chunks: Iterable[bytes], throttle: Throttle) -> None:
         throttle.begin()
-        self._store.write(header, chunks, throttle.rest)
+        self._store.write(header, chunks, throttle.pause_if_due)
 
-    def hurry(self) -> None:
+    def unthrottle(self) -> None:
         """Stop throttling the snapshot in progress, because a caller is waiting for it."""
-        self._throttle.hurry()
+        self._throttle.unthrottle()
 
     def check(self) -> int:
         """Return the serializer state. Success and failure are each reported once."""
@@ -91,7 +91,7 @@ class SnapshotJob:
 
     async def settle(self) -> None:
         """Wait for a snapshot in progress. A failure no longer matters, but is still logged."""
-        self.hurry()
+        self.unthrottle()
         writing = self._writing
         if writing is not None:
             await asyncio.wait({writing})

@@ -15,7 +15,7 @@ from pyswarm.manager.raft.records.codec import BadMessage, SnapshotChunk, Snapsh
 from pyswarm.proto.errors import Internal
 
 
-class SnapshotFeed:
+class OutgoingSnapshots:
     """The leader's side."""
 
     def __init__(self, context: GuardContext, snapshots: SnapshotStore, entropy: Entropy) -> None:
@@ -73,7 +73,7 @@ class SnapshotFeed:
             self.advance(raft_id, progress)
 
 
-class SnapshotIntake:
+class IncomingSnapshots:
     """The follower's side."""
 
     def __init__(self, context: GuardContext, snapshots: SnapshotStore) -> None:

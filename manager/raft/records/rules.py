@@ -31,7 +31,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     match_reply_terms: bool = True
     """S4: an acknowledgement of an earlier leadership does not count."""
 
-    limit_under_way: bool = True
+    limit_in_flight: bool = True
     """S16: the appends in flight to one follower are limited."""
 
     ignore_late_rewinds: bool = True
@@ -40,7 +40,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     rewind_to_committed: bool = True
     """S17: a follower with a conflicting log rewinds to its commit index, not by one entry at a time."""
 
-    hold_to_acknowledged: bool = True
+    never_rewind_match: bool = True
     """A follower is never rewound below its match index: one that lost acknowledged entries is not trusted again."""
 
     # -- elections and terms (election_handler.py, elections.py, terms.py)
@@ -82,7 +82,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     restore_before_answer: bool = True
     """S11: a received snapshot is acknowledged when it is restored and durable, not before."""
 
-    number_pieces: bool = True
+    check_chunk_order: bool = True
     """S15: snapshot chunks are accepted only in order, within one stream."""
 
     # -- members, proposals, reads (conf_changes.py, state.py, proposals.py, reads.py)

@@ -145,7 +145,7 @@ class _CertificateLoop:
         elif isinstance(outcome, CertificateIssued):
             log.info("certificate issued", host=job.host, directory=job.account.directory)
         now, jitter = self._clock.now(), self._entropy.uniform(0, 1)
-        decide = partial(record_outcome, job=job, outcome=outcome, now=now, draw=jitter, new_id=self._entropy.new_id)
+        decide = partial(record_outcome, job=job, outcome=outcome, now=now, jitter=jitter, new_id=self._entropy.new_id)
         await retry(partial(self._writer.update, decide), on=_TRANSIENT, delay=_RETRY_SECONDS, report=_log_failed_write)
         self._busy_hosts.remove(job.host)
         self._changed.set()

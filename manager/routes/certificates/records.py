@@ -88,7 +88,7 @@ def reconcile_records(snapshot: Snapshot, account: AcmeAccount, *, now: float) -
 
 
 def record_outcome(
-    snapshot: Snapshot, job: AcmeJob, outcome: AcmeOutcome, *, now: float, draw: float, new_id: NewId
+    snapshot: Snapshot, job: AcmeJob, outcome: AcmeOutcome, *, now: float, jitter: float, new_id: NewId
 ) -> Plan:
     record, proxy = snapshot.find(HostCertificate, job.host), snapshot.find(Proxy, PROXY_NAME)
     if record is None or proxy is None:
@@ -102,7 +102,7 @@ def record_outcome(
         if isinstance(result, CertificateBundle):
             return store_certificate(record, result, issuer=account.directory, secret_id=new_id(), now=now)
         outcome = result
-    return Plan((Update(after_attempt(record, job, outcome, now=now, draw=draw)),))
+    return Plan((Update(after_attempt(record, job, outcome, now=now, jitter=jitter)),))
 
 
 def store_certificate(

@@ -87,12 +87,12 @@ def after_attempt(
     outcome: SelfTestFailed | OrderPlaced | RenewalAdvice | AcmeFailed,
     *,
     now: float,
-    draw: float,
+    jitter: float,
 ) -> HostCertificate:
-    """Return the record after a job that produced no certificate. `draw` is a random number in [0, 1), for jitter."""
+    """Return the record after a job that produced no certificate. `jitter` is a random number in [0, 1), for jitter."""
     match outcome:
         case SelfTestFailed():
-            return _with_failure(record, outcome, now + _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, draw))
+            return _with_failure(record, outcome, now + _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, jitter))
         case OrderPlaced(order, self_test):
             error, remedy = (self_test.error, self_test.remedy) if self_test else ("", "")
             order = replace(order, is_untested=self_test is not None)
@@ -103,7 +103,7 @@ def after_attempt(
             return replace(without_failures(record), renew_at=renew_at, next_attempt_at=min(renew_at, check_at))
         case AcmeFailed():
             if not isinstance(job, CheckRenewal):
-                return _after_failed_order(record, job, outcome, now=now, draw=draw)
+                return _after_failed_order(record, job, outcome, now=now, jitter=jitter)
             check_at = min(record.renew_at, now + max(outcome.retry_after_seconds, _HOUR))
             # The certificate is not due, so only a refusal (e.g. of the email address) needs the user's attention.
             if outcome.kind == "refused":
@@ -116,7 +116,7 @@ def without_failures(record: HostCertificate) -> HostCertificate:
 
 
 def _after_failed_order(
-    record: HostCertificate, job: PlaceOrder | CompleteOrder, failure: AcmeFailed, *, now: float, draw: float
+    record: HostCertificate, job: PlaceOrder | CompleteOrder, failure: AcmeFailed, *, now: float, jitter: float
 ) -> HostCertificate:
     self_test = failure.self_test
     if isinstance(job, PlaceOrder):
@@ -124,21 +124,21 @@ def _after_failed_order(
     elif job.order.is_untested:
         self_test = SelfTestFailed(record.error, record.remedy)
     # After an untested order the self-tests continue on their own schedule, so that a repair is noticed soon.
-    delay = _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, draw)
+    delay = _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, jitter)
     order_error = failure.error if self_test else ""
     if failure.kind == "rate-limited":
         # `order_error` keeps the CA's message, which may have a link, when the next self-test replaces `error`.
         self_test = None
         delay = delay if failure.retry_after_seconds > 0 else _HOUR
     elif failure.kind == "refused":
-        delay = delay if self_test else _order_delay_seconds(record.failed_orders, draw)
+        delay = delay if self_test else _order_delay_seconds(record.failed_orders, jitter)
         record = replace(record, order=None, failed_orders=record.failed_orders + 1)
     delay = max(delay, min(failure.retry_after_seconds, _RETRY_AFTER_SECONDS_MAX))
     return _with_failure(replace(record, order_error=order_error), self_test or failure, now + delay)
 
 
-def _order_delay_seconds(failed_orders: int, draw: float) -> float:
-    return _ORDER_BACKOFF.delay_seconds(failed_orders, draw) if failed_orders < _ORDERS_BEFORE_DAILY else _DAY
+def _order_delay_seconds(failed_orders: int, jitter: float) -> float:
+    return _ORDER_BACKOFF.delay_seconds(failed_orders, jitter) if failed_orders < _ORDERS_BEFORE_DAILY else _DAY
 
 
 def _with_failure(record: HostCertificate, cause: SelfTestFailed | AcmeFailed, retry_at: float) -> HostCertificate:

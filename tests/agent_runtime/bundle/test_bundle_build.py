@@ -206,7 +206,7 @@ def test_extra_hosts_may_name_the_container_itself() -> None:
 
 def program_of(spec: Spec) -> tuple[Any, Handover]:
     given = daemon_handover(spec, cgroup_files=2, has_stdin=False)
-    return program_for(spec, given, seccomp=bytes(16), is_directory=frozenset(given.names)), given
+    return program_for(spec, given, seccomp=bytes(16), directory_mounts=frozenset(given.names)), given
 
 
 def test_a_program_encodes_every_operation_and_ends_in_execve() -> None:

@@ -165,4 +165,4 @@ def test_any_config_is_compiled_or_refused_with_its_invalid_field(path: tuple[An
     except InvalidConfig:  # whose constructor wants a field; anything else fails the test
         return
     given_slots = cli_handover(spec, cgroup_files=2)
-    compile_container(spec, given_slots, HostMounts(), seccomp=NO_FILTER, is_directory=frozenset()).encode()
+    compile_container(spec, given_slots, HostMounts(), seccomp=NO_FILTER, directory_mounts=frozenset()).encode()

@@ -19,7 +19,7 @@ def program_of(task: str, *, user: str = "") -> Program:
     )  # fmt: skip
     spec = build.build(task, config, {}, HOST)
     given = daemon_handover(spec, cgroup_files=2, has_stdin=False)
-    return program_for(spec, given, seccomp=bytes(8), is_directory=frozenset(given.names))
+    return program_for(spec, given, seccomp=bytes(8), directory_mounts=frozenset(given.names))
 
 
 def test_tasks_of_a_service_have_one_program_with_their_own_names() -> None:

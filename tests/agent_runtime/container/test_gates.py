@@ -15,7 +15,7 @@ from pyswarm.agent_runtime.container.record import ExitRecord
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, StartBarrierHandle, StartFailed
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
-from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Slot, Writer
+from pyswarm.agent_runtime.kernel.program import BARRIER_SLOT, REPORT_SLOT, Slot, Writer
 from pyswarm.agent_runtime.kernel.program_format import READY
 from pyswarm.common.procfs import read_stat
 from pyswarm.common.retry import poll
@@ -51,9 +51,9 @@ class Daemon:
         finally:
             close_all(opened)
 
-    async def replaced(self, gate: StartBarrierHandle) -> set[str]:
+    async def replaced(self, barrier: StartBarrierHandle) -> set[str]:
         """Die, and return which containers the spawner has for the next daemon."""
-        gate.close()
+        barrier.close()
         self.spawner.close()
         await self.spawner.connect()
         return self.spawner.owned
@@ -63,7 +63,7 @@ def _that_waits(*command: str) -> bytes:
     w = Writer()
     w.call("fchdir", Slot(0), label="enter the layer")
     w.call("write", REPORT_SLOT, w.block(READY), 1, label="report that it is waiting")
-    w.call("read", GATE_SLOT, w.block(bytes(8)), 1, label="wait", min_result=1)
+    w.call("read", BARRIER_SLOT, w.block(bytes(8)), 1, label="wait", min_result=1)
     w.call("execve", w.text(f"bin/{command[0]}"), w.strings(command), w.strings([]), label="execute")
     return w.finish().encode()
 
@@ -75,15 +75,15 @@ async def daemon(tmp_path: Path, layer: Path, request: pytest.FixtureRequest) ->
     daemon.spawner.close()
 
 
-def start(daemon: Daemon, gate: StartBarrierHandle) -> None:
+def start(daemon: Daemon, barrier: StartBarrierHandle) -> None:
     daemon.state.publish_process("box")
-    gate.open()
+    barrier.open()
 
 
 async def test_a_released_container_is_adopted_by_the_next_daemon(daemon: Daemon) -> None:
-    gate = await daemon.hold("sleep", "1000")
-    start(daemon, gate)
-    assert await daemon.replaced(gate) == {"box"}
+    barrier = await daemon.hold("sleep", "1000")
+    start(daemon, barrier)
+    assert await daemon.replaced(barrier) == {"box"}
     pid = daemon.state.process_record("box").pid
     async with asyncio.timeout(TIMEOUT_SECONDS):
         await poll(lambda: read_stat(pid).name == "sleep", interval_seconds=0.01)
@@ -94,18 +94,18 @@ async def test_a_released_container_is_adopted_by_the_next_daemon(daemon: Daemon
 
 
 async def test_a_container_whose_daemon_died_before_releasing_it_never_started(daemon: Daemon) -> None:
-    gate = await daemon.hold("sleep", "1000")
+    barrier = await daemon.hold("sleep", "1000")
     daemon.state.publish_process("box")
-    assert await daemon.replaced(gate) == set()
+    assert await daemon.replaced(barrier) == set()
     assert daemon.state.process_record("box") is None
 
 
 async def test_an_execve_failure_is_reported_to_the_daemon_and_recorded_for_the_next(daemon: Daemon) -> None:
-    gate = await daemon.hold("nosuch")
-    start(daemon, gate)
+    barrier = await daemon.hold("nosuch")
+    start(daemon, barrier)
     with pytest.raises(StartFailed) as failed:
-        await gate.passed(seconds=TIMEOUT_SECONDS)
-    gate.close()
+        await barrier.wait_for_exec(seconds=TIMEOUT_SECONDS)
+    barrier.close()
     ended = daemon.state.exit_record("box")
     assert ended is not None, "the spawner would write into a directory that is being erased"
     assert ended.failure == (failed.value.index, failed.value.errno)

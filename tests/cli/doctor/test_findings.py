@@ -109,7 +109,7 @@ def test_one_fault_of_the_node_is_one_finding(change: dict[str, Any], check: str
 
 def test_held_evictions_are_an_error() -> None:
     facts = Facts(machine=MACHINE, node=NODE, data_path_port=4789, raft_port=7946, layers_port=7947)
-    found = set(node_findings(replace(facts, held_evictions="no heartbeat from 9 nodes"))) - set(node_findings(facts))
+    found = set(node_findings(replace(facts, silent_nodes="no heartbeat from 9 nodes"))) - set(node_findings(facts))
     assert [finding[:3] for finding in found] == [("heartbeats", "error", "no heartbeat from 9 nodes")]
 
 

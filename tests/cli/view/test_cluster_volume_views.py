@@ -74,8 +74,8 @@ def test_doctor_reports_each_problem_once():
 
 
 def test_doctor_mentions_btrfs_only_when_it_is_needed():
-    assert not list(pool_findings(Pool(has_programs=False)))
-    assert [finding.level for finding in pool_findings(Pool(1, has_programs=False))] == ["warning"]
+    assert not list(pool_findings(Pool(has_btrfs_progs=False)))
+    assert [finding.level for finding in pool_findings(Pool(1, has_btrfs_progs=False))] == ["warning"]
     assert not list(cluster_volume_findings(TROUBLED_BACKUPS, ["w3"]))
     for report, level in ((ORDERS, "note"), (cluster_report("a", "new", services=["db"]), "warning")):
         *_, finding = cluster_volume_findings(BackupOverview((report,)), ["w3"])

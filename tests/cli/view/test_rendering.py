@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from pyswarm.cli.progress.convergence import ServiceProgress, Slot
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.view.images.local_images import split_reference
-from pyswarm.cli.view.table import column, natural, render_list, render_table
-from pyswarm.common.values.human import ago, length, size
+from pyswarm.cli.view.table import column, natural_key, render_list, render_table
+from pyswarm.common.values.human import ago, human_duration, size
 from pyswarm.proto.model.states import TaskState
 
 MINUTE, HOUR, DAY = 60, 3600, 86400
@@ -35,7 +35,7 @@ MINUTE, HOUR, DAY = 60, 3600, 86400
     ],
 )
 def test_durations_are_formatted_as_in_docker(seconds: float, text: str) -> None:
-    assert length(seconds) == text
+    assert human_duration(seconds) == text
 
 
 def test_a_clock_that_runs_ahead_counts_as_now() -> None:
@@ -65,7 +65,7 @@ def test_a_table_row_is_always_one_line() -> None:
 
 @given(st.lists(st.text(max_size=10)))
 def test_any_two_names_are_comparable(names: list[str]) -> None:
-    assert len(sorted(names, key=natural)) == len(names)
+    assert len(sorted(names, key=natural_key)) == len(names)
 
 
 def test_a_table_is_as_wide_as_its_widest_cells() -> None:

@@ -12,7 +12,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from lib.builders import FakeClock
 
-from pyswarm.agent_runtime.image.registry.logins import login_at
+from pyswarm.agent_runtime.image.registry.logins import node_login
 from pyswarm.common.node.machine_tokens import (
     RENEW_SECONDS_MAX,
     RETRY_SECONDS,
@@ -92,9 +92,9 @@ async def clouds(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[MockClouds]:
 async def test_the_runtime_gets_tokens_only_for_the_named_registries(clouds: MockClouds, tmp_path: Path):
     file = tmp_path / "registries.json"
     use_machine_identity(file, [ECR, ACR], client_id="id-1")
-    assert await login_at("other1.azurecr.io", file) == ANONYMOUS
+    assert await node_login("other1.azurecr.io", file) == ANONYMOUS
     assert clouds.issued == []
-    logins = [await login_at(host, file) for host in (ECR, ACR, ECR, ACR)]
+    logins = [await node_login(host, file) for host in (ECR, ACR, ECR, ACR)]
     assert logins == clouds.issued * 2
 
 

@@ -239,7 +239,7 @@ class SimAgent:
 
     async def _assignments(self, edge: Dispatcher, session_id: str, end: SessionEnd) -> None:
         assigner = Assigner(edge, self.node_id, session_id, ALL_KINDS)
-        stop = end.wakes(assigner.woken)
+        stop = end.subscribe(assigner.woken)
         self._session_since = (asyncio.get_running_loop().time(), end)
         try:
             with assigner.listening():

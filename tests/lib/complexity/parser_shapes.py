@@ -346,7 +346,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/values/routes.py:parse_host": routes.parse_host,
     "common/values/routes.py:parse_path": routes.parse_path,
     "common/values/routes.py:parse_short_route": lambda text: routes.parse_short_route(f"{text}:80/https"),
-    "common/problems.py:caught": lambda text: [*problems.caught(units.parse_bytes, text)],
+    "common/problems.py:problems_from": lambda text: [*problems.problems_from(units.parse_bytes, text)],
     "common/values/signals.py:is_signal": signals.is_signal,
     "cli/compose/loader/comments.py:without_comments": lambda t: comments.without_comments(t, t.split("\n")),
     "cli/compose/loader/documents.py:parse_document": lambda text: documents.parse_document(text, "web.yaml"),

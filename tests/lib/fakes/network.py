@@ -46,7 +46,9 @@ class FakeNetwork:
 
     async def join(self, request: NetworkRequest) -> JoinedNetwork:
         self.attached.add(request.id)
-        return JoinedNetwork(f"/run/netns/{request.id}", "172.30.0.2", "172.30.0.1", has_names=bool(request.addresses))
+        return JoinedNetwork(
+            f"/run/netns/{request.id}", "172.30.0.2", "172.30.0.1", has_embedded_dns=bool(request.addresses)
+        )
 
     def default_address(self, task_id: str) -> str:
         return "172.30.0.2" if task_id in self.attached else ""

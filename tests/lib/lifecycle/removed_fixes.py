@@ -18,7 +18,7 @@ REMOVED_FIXES = {
         ),
     ),
     # A task whose `local` volume has vanished starts with an empty one.
-    "lost-volumes": (("manager/dispatcher/required_volumes.py", "in _homes_on(snapshot, node) if", "in () if"),),
+    "lost-volumes": (("manager/dispatcher/required_volumes.py", "in _locations_on(snapshot, node) if", "in () if"),),
     # The advice after a lost node leaves out the copy of the last move.
     "newest-copy": (("manager/volumes/data_sources.py", ", *_copy_sources(snapshot, volume)]", "]"),),
 }

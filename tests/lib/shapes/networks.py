@@ -30,7 +30,7 @@ from pyswarm.manager.operations.attachments import (
 from pyswarm.manager.operations.network_removal import plan_cleanup, prune_networks, remove_network
 from pyswarm.manager.operations.networks import create_network
 from pyswarm.manager.operations.services import update_service
-from pyswarm.manager.operations.stack_networks import check_keeps_networks
+from pyswarm.manager.operations.stack_networks import check_no_implicit_detach
 from pyswarm.manager.operations.stacks import apply_stack, remove_stack
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Update
@@ -127,10 +127,10 @@ def _(size: int) -> Work:
     return partial(apply_stack, snapshot_of(), "shop", specs, networks=networks, prune=False, new_id=new_id)
 
 
-@shape(check_keeps_networks, "a stack of many services that never had a network")
+@shape(check_no_implicit_detach, "a stack of many services that never had a network")
 def _(size: int) -> Work:
     services = [a_service(f"s{n}", labels=OF_SHOP) for n in range(size)]
-    return partial(check_keeps_networks, snapshot_of(services), "shop", [service.spec for service in services])
+    return partial(check_no_implicit_detach, snapshot_of(services), "shop", [service.spec for service in services])
 
 
 @shape(remove_stack, "a network for each service")

@@ -135,7 +135,7 @@ def _(size: int) -> Work:
 # -- users
 
 
-@shape(NodePolicies.fit, "each service asks for what every other node allows")
+@shape(NodePolicies.keys_to_skip, "each service asks for what every other node allows")
 def _(size: int) -> Work:
     places = [
         replace(node, description=replace(node.description, allowance=Allowance(privileged=at % 2 == 0)))
@@ -146,7 +146,7 @@ def _(size: int) -> Work:
 
     def work() -> object:
         known = NodePolicies(places)
-        return [(known.fit(spec, None), known.warnings_of(spec)) for spec in specs]
+        return [(known.keys_to_skip(spec, None), known.warnings_of(spec)) for spec in specs]
 
     return work
 

@@ -344,7 +344,7 @@ class SimHost:
 def without_pauses() -> Throttle:
     """Disable pacing, because a pacing thread sleeps in real time."""
     pace = Throttle()
-    pace.hurry()
+    pace.unthrottle()
     return pace
 
 

@@ -33,7 +33,7 @@ SUBNETS = (Subnet("10.77.0.0/24"),)
 @pytest.fixture(autouse=True)
 def without_phrases(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the fallback find nothing, as if every sentence had been reworded."""
-    monkeypatch.setattr(redaction, "naming_phrases", lambda: re.compile("(?P<names>(?!))"))
+    monkeypatch.setattr(redaction, "object_name_pattern", lambda: re.compile("(?P<names>(?!))"))
 
 
 def routed(name: str):
@@ -94,7 +94,7 @@ def test_a_lost_race_for_a_name_does_not_show_the_id_of_the_other_service() -> N
     assert caught.value.message == "(hidden) has the name"
 
 
-@pytest.mark.parametrize(("rights", "is_shown"), [(SHOP, False), (UNRESTRICTED, True)])
+@pytest.mark.parametrize(("rights", "is_visible"), [(SHOP, False), (UNRESTRICTED, True)])
 def test_only_an_unscoped_user_sees_the_error_of_a_volume_job(rights: Rights, is_visible: bool) -> None:
     with rights.masking_errors():
         assert ("blog_data" in mask_volume_error("cannot read blog_data")) == is_visible

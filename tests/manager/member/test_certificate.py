@@ -13,7 +13,7 @@ from lib.pki.grpc_servers import connect
 from msgspec.structs import replace
 
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
-from pyswarm.common.pki.renewal import LATEST
+from pyswarm.common.pki.renewal import RENEWAL_FRACTION_MAX
 from pyswarm.manager.ca.renewal import certified_role
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate, request_certificates
 from pyswarm.manager.sealing.keys import Kek, create_key_file, open_key_file
@@ -119,11 +119,11 @@ async def test_it_is_renewed_when_due_and_on_request(newcomer: JoiningManager):
     await newcomer.becomes(role=Role.MANAGER)
     manager = RenewalHarness(newcomer, first_kek=Kek(KEK))
     seen = {manager.certificate.certificates()}
-    manager.clock.advance(LATEST * DAY + 3600)
+    manager.clock.advance(RENEWAL_FRACTION_MAX * DAY + 3600)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(manager.certificate.run())
         await manager.renewals.get()
-        manager.clock.advance(-LATEST * DAY - 3600)
+        manager.clock.advance(-RENEWAL_FRACTION_MAX * DAY - 3600)
         manager.certificate.renew_soon()
         await manager.renewals.get()
         running.cancel()

@@ -14,9 +14,9 @@ from pyswarm.proto.paths import NodePaths
 HOLDS = """
 import sys
 from pathlib import Path
-from pyswarm.manager.member.state_lock import hold_state
+from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.proto.paths import NodePaths
-hold_state(NodePaths(Path(sys.argv[1])))
+lock_state(NodePaths(Path(sys.argv[1])))
 print("held", flush=True)
 sys.stdin.read()
 """

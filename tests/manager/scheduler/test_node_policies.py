@@ -107,12 +107,16 @@ def test_a_service_that_needs_more_than_some_nodes_allow_gets_a_warning_where_it
     pytest.param((DEFAULT,), PRIVILEGED, (), id="never what the service has"),
 ])  # fmt: skip
 def test_a_stack_drops_formerly_ignored_keys_that_nodes_deny(nodes, deployed, keys):
-    fit = NodePolicies(nodes).fit(a_service_spec(container=asking(privileged=True, shm_size_bytes=1)), deployed)
-    assert (fit.keys, bool(fit.warning)) == (keys, bool(keys))
+    keys_to_skip = NodePolicies(nodes).keys_to_skip(
+        a_service_spec(container=asking(privileged=True, shm_size_bytes=1)), deployed
+    )
+    assert (keys_to_skip.keys, bool(keys_to_skip.warning)) == (keys, bool(keys))
 
 
 def test_no_key_that_was_once_ignored_takes_a_service_off_a_node_that_it_is_bound_to():
     policies, with_data = NodePolicies((DEFAULT, OPEN)), replace(PRIVILEGED, mounts=(Mount(source="data"),))
-    assert policies.fit(a_service_spec(container=PRIVILEGED, is_global=True), None).keys == ("privileged",)
-    assert policies.fit(a_service_spec(container=with_data), ContainerSpec(), {"standard"}).keys == ("privileged",)
-    assert policies.fit(a_service_spec(container=with_data), ContainerSpec(), {"open"}).keys == ()
+    assert policies.keys_to_skip(a_service_spec(container=PRIVILEGED, is_global=True), None).keys == ("privileged",)
+    assert policies.keys_to_skip(a_service_spec(container=with_data), ContainerSpec(), {"standard"}).keys == (
+        "privileged",
+    )
+    assert policies.keys_to_skip(a_service_spec(container=with_data), ContainerSpec(), {"open"}).keys == ()

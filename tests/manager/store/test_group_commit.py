@@ -10,7 +10,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.store.group_commit import (
     BATCH_SIZE_MIN,
-    GATHERING_SECONDS,
+    BATCH_WINDOW_SECONDS,
     QUIET_SECONDS,
     UNBATCHED_WRITES_MAX,
     GroupCommit,
@@ -174,7 +174,7 @@ async def test_a_batch_that_never_pauses_or_completes_is_still_released(loaded: 
     await loaded.end(*loaded.under_way)
     await loaded.end(*loaded.under_way)
     step = QUIET_SECONDS * 0.75
-    needed = int(GATHERING_SECONDS / step)
+    needed = int(BATCH_WINDOW_SECONDS / step)
     for number in range(needed):
         await loaded.begin(f"again{number}")
         await loaded.wait(step)
@@ -186,7 +186,7 @@ async def test_a_batch_that_never_pauses_or_completes_is_still_released(loaded: 
 
 async def test_a_write_after_the_callers_have_gone_does_not_wait(crowd: WriteTracker):
     await crowd.end(*crowd.under_way)
-    await crowd.wait(GATHERING_SECONDS)
+    await crowd.wait(BATCH_WINDOW_SECONDS)
     await crowd.begin("alone")
     assert set(crowd.under_way) == {"alone"}
 

@@ -33,7 +33,7 @@ kinds.KINDS += (
     ),
 )
 # What follows from it within the same file.
-kinds.KIND_NAMED["shelf"] = kinds.KIND_OF[Shelf] = kinds.KINDS[-1]
+kinds.KINDS_BY_NAME["shelf"] = kinds.KIND_OF[Shelf] = kinds.KINDS[-1]
 
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.apply import Applied, Entry, Refused, decode_outcome, encode_entry

@@ -14,7 +14,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.pki.identity import NodeIdentity
-from pyswarm.common.pki.renewal import EARLIEST, LATEST, renewal_time
+from pyswarm.common.pki.renewal import RENEWAL_FRACTION_MAX, RENEWAL_FRACTION_MIN, renewal_time
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rpc.tls import channel_credentials, read_certificates
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
@@ -107,7 +107,7 @@ async def test_a_certificate_that_cannot_be_written_leaves_the_old_pair(node: No
 
 
 async def test_a_certificate_past_its_renewal_time_is_renewed_automatically(node: Node):
-    node.clock.advance(LATEST * DAY + 3600)
+    node.clock.advance(RENEWAL_FRACTION_MAX * DAY + 3600)
     async with asyncio.timeout(TIMEOUT_SECONDS):
         async with asyncio.TaskGroup() as group:
             running = group.create_task(node.credentials.run())
@@ -139,8 +139,11 @@ async def test_an_agent_that_waits_for_a_renewal_goes_on_when_its_clock_is_corre
 def test_the_renewal_time_lies_in_the_second_half_of_the_validity_and_differs_from_node_to_node(tmp_path: Path):
     ca = ClusterCA()
     certificate = x509.load_pem_x509_certificate(read_certificates(ca.issue(tmp_path / "c", "w1"))[1])
-    renewal_times = [renewal_time(certificate, SeededEntropy(seed).uniform(EARLIEST, LATEST)) for seed in range(100)]
+    renewal_times = [
+        renewal_time(certificate, SeededEntropy(seed).uniform(RENEWAL_FRACTION_MIN, RENEWAL_FRACTION_MAX))
+        for seed in range(100)
+    ]
     whole = DAY + 3600
     begin = certificate.not_valid_before_utc.timestamp()
-    assert all(EARLIEST <= (due - begin) / whole <= LATEST for due in renewal_times)
+    assert all(RENEWAL_FRACTION_MIN <= (due - begin) / whole <= RENEWAL_FRACTION_MAX for due in renewal_times)
     assert len(set(renewal_times)) == 100

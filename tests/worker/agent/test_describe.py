@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from pyswarm.common.node_config.parse import settings_of
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import GenericResource
-from pyswarm.worker.agent.describe import declared_in, describe_node
+from pyswarm.worker.agent.describe import declared_node_of, describe_node
 from pyswarm.worker.agent.tasks.container_config import container_config
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.network.port import JoinedNetwork
@@ -14,7 +14,7 @@ from pyswarm.worker.network.port import JoinedNetwork
 
 def test_a_node_reports_the_labels_and_resources_of_its_configuration():
     given = {"labels": ["disk=ssd", "edge"], "node-generic-resources": ["gpu=g2", "gpu=g1", "licence=3"]}
-    description = describe_node(declared_in(settings_of(given)))
+    description = describe_node(declared_node_of(settings_of(given)))
     assert description.engine_labels == {"disk": "ssd", "edge": ""}
     assert description.resources.generic == (
         GenericResource("gpu", name="g1"),
@@ -26,7 +26,7 @@ def test_a_node_reports_the_labels_and_resources_of_its_configuration():
 
 def test_the_reserve_is_taken_from_the_allocatable_resources_and_not_from_the_total():
     given = {"reserve.memory": "100m", "reserve.pids": 50, "reserve.cpus": 0.5, "node-generic-resources": ["licence=3"]}
-    description = describe_node(declared_in(settings_of(given)))
+    description = describe_node(declared_node_of(settings_of(given)))
     total, allocatable = description.resources, description.allocatable
     assert replace(total, generic=()) == describe_node().resources
     assert allocatable.memory_bytes <= total.memory_bytes - (100 << 20)

@@ -10,7 +10,7 @@ import pytest
 from lib.complexity.growth import GROWTH_MAX, growth
 
 from pyswarm.worker.dns import answers, wire
-from pyswarm.worker.dns.records import Admitted, Endpoint, Gone, Network, Record, Service
+from pyswarm.worker.dns.records import ClientRegistration, Endpoint, Network, Record, Removal, Service
 from pyswarm.worker.dns.zone import Zone
 
 SHOP, BLOG, STRANGER = "10.1.0.2", "10.1.0.3", "10.1.0.4"
@@ -34,7 +34,7 @@ RECORDS: list[Record] = [
     Endpoint("shop", "10.2.0.4", "d2", "shop_db.2.t", [], "sd", False),
     Endpoint("shop", "10.2.0.5", "q1", "shop_queue.1.t", [], "sq", True),
     Endpoint("shop", "10.2.0.6", "q2", "x" * 64, [], "sq", True),
-    Admitted("shopweb", SHOP),
+    ClientRegistration("shopweb", SHOP),
 ]
 
 
@@ -92,7 +92,7 @@ def test_a_client_gets_its_own_stacks_service_first() -> None:
 
 
 def test_a_service_of_the_clients_stack_without_tasks_is_not_replaced_by_another_stacks() -> None:
-    zone = zone_of(Service("shop", "sd", "shop_db", "shop", ["db"]), Gone("shop", address="10.2.0.3"))
+    zone = zone_of(Service("shop", "sd", "shop_db", "shop", ["db"]), Removal("shop", address="10.2.0.3"))
     assert resolved("db", zone=zone) == []
 
 
@@ -127,12 +127,12 @@ def test_a_networks_names_resolve_from_connect_until_disconnect() -> None:
     assert resolved("secret", zone=zone) is None
     zone.apply(Endpoint("apart", "10.3.0.2", "shopweb", "shop_web.1.t"))
     assert resolved("secret", zone=zone) == ["10.3.0.250"]
-    zone.apply(Gone("apart"))
+    zone.apply(Removal("apart"))
     assert resolved("secret", zone=zone) is None
 
 
 def test_a_container_that_the_managers_removed_still_resolves_names_on_its_source_network() -> None:
-    zone = zone_of(Gone("shared", address=BLOG))
+    zone = zone_of(Removal("shared", address=BLOG))
     assert resolved("db", to=BLOG, zone=zone) == ["10.1.0.252"]
     assert zone.client("192.0.2.1") is None
 
@@ -143,7 +143,7 @@ def test_a_shared_alias_leaves_out_services_without_a_serving_task_while_another
     zone.apply(Endpoint("shop", "10.2.0.7", "c1", "shop_canary.1.t", [], "canary", True))
     assert resolved("db", zone=zone) == ["10.2.0.251", "10.2.0.253"]
     for address in ("10.2.0.3", "10.2.0.7"):
-        zone.apply(Gone("shop", address=address))
+        zone.apply(Removal("shop", address=address))
     assert resolved("db", zone=zone) == ["10.2.0.251", "10.2.0.253"]
 
 
@@ -172,7 +172,7 @@ def test_cluster_local_is_not_forwarded_while_a_service_on_the_clients_networks_
     assert resolved(missing, zone=zone) == resolved(missing, "AAAA", zone=zone) == wire.NXDOMAIN
     assert resolved("253.0.2.10.in-addr.arpa", "PTR", zone=zone) == ["k.shop.svc.cluster.local."]
     assert resolved(missing, to=BLOG, zone=zone) is resolved("mycluster.local", zone=zone) is None
-    zone.apply(Gone("shop", service_id="k"))
+    zone.apply(Removal("shop", service_id="k"))
     assert resolved(missing, zone=zone) is None
 
 
@@ -187,7 +187,7 @@ def test_adding_and_removing_a_task_does_not_cost_more_when_many_share_its_hostn
     def work(size: int) -> Callable[[], object]:
         addresses = [str(ip_address("10.4.0.2") + n) for n in range(size)]
         come = [Endpoint("big", each, each, each, ["same"], "s", True) for each in addresses]
-        go = [Gone("big", address=each) for each in reversed(addresses)]
+        go = [Removal("big", address=each) for each in reversed(addresses)]
         return lambda: zone_of(Network("big", "big", "10.4.0.0/16"), *come, *go)
 
     assert growth(work, (100, 1_000)) <= GROWTH_MAX

@@ -66,7 +66,7 @@ async def names(node: NamesNode) -> AsyncIterator[DnsController]:
     made = DnsController(node.paths)
     await made.converge(VIEWS)
     for name, address in CONTAINERS.items():
-        await made.admit(name, node.containers[name], address=address, dns_servers=["127.0.0.2"])
+        await made.register_client(name, node.containers[name], address=address, dns_servers=["127.0.0.2"])
     yield made
     await made.close()
 
@@ -113,7 +113,9 @@ async def test_real_resolvers_find_a_slot_and_a_missing_one_is_not_forwarded_wit
     )
     await names.follow(*apply_updates(VIEWS, [NetworkUpdate(networks=(update,))]))
     container = node.containers["a"]
-    await names.admit("a", container, address=CONTAINERS["a"], dns_servers=["127.0.0.2"], dns_search=["corp.test"])
+    await names.register_client(
+        "a", container, address=CONTAINERS["a"], dns_servers=["127.0.0.2"], dns_search=["corp.test"]
+    )
     (resolv_conf := tmp_path / "resolv.conf").write_text("nameserver 127.0.0.11\nsearch corp.test\noptions ndots:0\n")
 
     def run(line: str) -> str:
@@ -192,7 +194,7 @@ async def test_the_nodes_default_server_is_the_upstream_of_a_container_that_name
         names = DnsController(node.paths, DnsDefaults(servers=("127.0.0.3",)))
         stack.push_async_callback(names.close)
         await names.converge(VIEWS)
-        await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=own)
+        await names.register_client("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=own)
         server, client_socket = (stack.enter_context(node.socket_in("a")) for _ in range(2))
         server.bind((upstream, 53))
         client_socket.sendto(question("example.test"), RESOLVER)
@@ -204,7 +206,7 @@ async def test_the_nodes_default_server_is_the_upstream_of_a_container_that_name
 async def test_a_server_that_only_the_container_reaches_is_queried_from_its_namespace(
     node: NamesNode, names: DnsController, address: str
 ) -> None:
-    await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=["127.0.0.11", address])
+    await names.register_client("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=["127.0.0.11", address])
     with node.socket_in("a") as own_server, node.socket_in("a") as client_socket:
         own_server.bind((address, 53))
         client_socket.sendto(question("example.test"), RESOLVER)
@@ -220,8 +222,10 @@ async def test_a_container_that_started_without_a_network_is_answered_from_the_q
     node: NamesNode, names: DnsController
 ) -> None:
     container, old = node.containers["b"], ["192.0.2.53", "192.0.2.54"]
-    await names.admit("b", container, address=CONTAINERS["b"], dns_servers=[], redirects=[*old, "::1", "127.0.0.1"])
-    await names.admit("b", container, address=CONTAINERS["b"], dns_servers=[])
+    await names.register_client(
+        "b", container, address=CONTAINERS["b"], dns_servers=[], redirects=[*old, "::1", "127.0.0.1"]
+    )
+    await names.register_client("b", container, address=CONTAINERS["b"], dns_servers=[])
 
     for server in (*old, "127.0.0.11"):
         assert ask(node, "db", server=(server, 53), who="b") == ["10.0.15.254"]
@@ -229,7 +233,7 @@ async def test_a_container_that_started_without_a_network_is_answered_from_the_q
             stream.connect((server, 53))
             dns.query.send_tcp(stream, question("db"))
             assert dns.query.receive_tcp(stream)[0].answer
-    await names.dismiss("b")
+    await names.unregister_client("b")
     assert output_in(container, "nft", "list", "ruleset") == ""
 
 
@@ -243,7 +247,9 @@ def test_a_query_from_the_containers_own_address_is_answered(node: NamesNode) ->
 
 async def test_a_dns_server_that_is_not_an_ip_address_is_refused(node: NamesNode, names: DnsController) -> None:
     with pytest.raises(InvalidArgument, match="invalid IP address"):
-        await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=[], redirects=["} flush"])
+        await names.register_client(
+            "a", node.containers["a"], address=CONTAINERS["a"], dns_servers=[], redirects=["} flush"]
+        )
 
 
 @pytest.mark.usefixtures("names")
@@ -343,7 +349,7 @@ async def test_the_server_stops_some_time_after_the_last_network_and_starts_with
     assert not list(node.paths.run.glob("*names*"))
     await names.converge(VIEWS)
     assert node.request("status")["daemons"] == []
-    await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=[])
+    await names.register_client("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=[])
     assert ask(node, "db")
 
 

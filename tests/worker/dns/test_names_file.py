@@ -10,7 +10,7 @@ from lib.examples import examples
 
 from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkSettings, NetworkViewUpdate
 from pyswarm.worker.dns import answers, entries, names_file, records, wire
-from pyswarm.worker.dns.names_file import Reader, Writer, admitted_in
+from pyswarm.worker.dns.names_file import Reader, Writer, registered_clients
 from pyswarm.worker.dns.zone import Zone
 from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 
@@ -85,7 +85,7 @@ def test_a_change_appends_one_line_and_a_compacted_file_is_not_read_again(tmp_pa
 
 def test_only_complete_lines_count_and_a_damaged_one_affects_no_other(tmp_path: Path) -> None:
     path = tmp_path / "names.log"
-    writer, reader = Writer(path, lambda: [NETWORK, records.Admitted("c", "10.0.0.5")]), Reader(path)
+    writer, reader = Writer(path, lambda: [NETWORK, records.ClientRegistration("c", "10.0.0.5")]), Reader(path)
     writer.append([])
     writer.close()
     line = records.to_lines([service("a", 7)]).replace(b"]\n", b',"of a later version"]\n')
@@ -95,5 +95,5 @@ def test_only_complete_lines_count_and_a_damaged_one_affects_no_other(tmp_path: 
         assert all_answers(reader.zone()) == {}
         file.write(line[20:])
         assert all_answers(reader.zone())[b"a"] == [bytes([10, 0, 0, 7])]
-    assert list(admitted_in(path)) == ["c"]
+    assert list(registered_clients(path)) == ["c"]
     reader.close()

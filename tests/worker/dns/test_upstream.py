@@ -29,8 +29,8 @@ RECORDS: list[records.Record] = [
     records.Network("n", "net", "127.1.0.0/24"),
     records.Network("i", "inner", "127.2.0.0/24", is_internal=True),
     records.Service("n", "s", "db", virtual_address="127.1.0.250"),
-    records.Admitted("own", OWN_SERVER, dns_servers=["192.0.2.53"]),
-    records.Admitted("inner", INTERNAL, dns_servers=["192.0.2.53"]),
+    records.ClientRegistration("own", OWN_SERVER, dns_servers=["192.0.2.53"]),
+    records.ClientRegistration("inner", INTERNAL, dns_servers=["192.0.2.53"]),
 ]
 
 

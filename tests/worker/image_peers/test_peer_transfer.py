@@ -289,7 +289,7 @@ async def test_a_layer_that_is_removed_while_it_is_read_ends_as_not_found(node: 
 async def test_a_slow_source_is_abandoned_unless_there_is_no_other(
     node: Nodes, registry: FaultyRegistry, monkeypatch: pytest.MonkeyPatch, has_registry: bool
 ) -> None:
-    monkeypatch.setattr(speed.SpeedMonitor, "after", lambda *_, **__: speed.Speed.SLOW)
+    monkeypatch.setattr(speed.SpeedMonitor, "record_chunk", lambda *_, **__: speed.Speed.SLOW)
     a, b = await node("a", has_it=True, settings="images.upload-mbit = 20"), await node("b")
     registry.login = "" if has_registry else "bWU6c2VjcmV0"
     assert await fetch(b, registry, a) == "a: the transfer is slower than 0.5 MB/s"

@@ -51,7 +51,7 @@ def test_the_file_does_not_grow_for_ever(tmp_path: Path, monkeypatch: pytest.Mon
 def test_join_settings_are_stored_beside_what_the_first_release_wrote(tmp_path: Path):
     file = tmp_path / "network.json"
     file.write_text('{"t1": "172.30.0.2"}\n{"t2": "172.30.0.3"}\n{"t1": null}')
-    addresses, apart, alone = Addresses(file), AttachOptions(link="eth1", is_apart=True), AttachOptions(link="")
+    addresses, apart, alone = Addresses(file), AttachOptions(link="eth1", blocks_icc=True), AttachOptions(link="")
     addresses.assign("t3", "172.30.0.2", apart)
     addresses.assign("t4", "", alone)
     for again in (Addresses(file), Addresses(file)):

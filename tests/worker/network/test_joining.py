@@ -29,8 +29,8 @@ pytestmark = pytest.mark.kernel
 TASKS = {
     "plain": AttachOptions(),
     "six": AttachOptions(has_ipv6=True),
-    "apart": AttachOptions(link="eth2", is_apart=True, has_ipv6=True),
-    "internal": AttachOptions(link="eth1", is_apart=True, has_ipv6=True, may_call_out=False),
+    "apart": AttachOptions(link="eth2", blocks_icc=True, has_ipv6=True),
+    "internal": AttachOptions(link="eth1", blocks_icc=True, has_ipv6=True, allows_egress=False),
 }
 PORTS = {name: port for port, name in enumerate(TASKS, start=8000)}
 NEIGHBOURS = {("plain", "six", 4), ("six", "plain", 4)}
@@ -155,7 +155,7 @@ def test_a_container_without_a_link_has_its_loopback_alone_until_it_is_given_one
     node.run_task("none", [("tcp", 8100, 80)], AttachOptions(link=""))
     node.restart()
     assert namespaces.is_pinned(attachment.namespace)
-    node.do(node.network.attach("none", AttachOptions(link="eth1", is_apart=True)))
+    node.do(node.network.attach("none", AttachOptions(link="eth1", blocks_icc=True)))
     assert ask(machines.client, node.address, 8100)[0] == "none"
     node.end_task("none")
     assert not attachment.namespace.exists()

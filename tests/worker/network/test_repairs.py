@@ -44,7 +44,7 @@ def test_single_rules_and_the_bridge_are_back_after_the_next_resync(machine: Mac
         network = NodeNetwork(state_file=tmp_path / "network.json", namespaces_directory=tmp_path / "netns")
         await network.start({})
         try:
-            attached = await network.attach("t1", AttachOptions(is_apart=True, has_ipv6=True))
+            attached = await network.attach("t1", AttachOptions(blocks_icc=True, has_ipv6=True))
             await network.publish("t1", [("tcp", 8080, 80)])
             whole = state()
             with namespaces.within(attached.namespace, lambda: socket.create_server(("", 80))):

@@ -68,7 +68,7 @@ def container_config(
         stop_signal=spec.stop_signal,
         stop_grace_period_seconds=spec.stop_grace_period_seconds,
         # The node's DNS server forwards unknown names to the service's own DNS servers.
-        dns_servers=(EMBEDDED_DNS_ADDRESS,) if joined.has_names else spec.dns_servers,
+        dns_servers=(EMBEDDED_DNS_ADDRESS,) if joined.has_embedded_dns else spec.dns_servers,
         dns_search=spec.dns_search,
         dns_options=spec.dns_options,
         machines_resolver=joined.gateway,

@@ -48,7 +48,7 @@ class BridgeRules:
         """Replace the previous worker's rules with ones for the same ports, so that no traffic is interrupted."""
         self.open_ports.change(removed=frozenset(), added=opened)
         self._isolated, self._has_isolation = dict(isolated), bool(isolated)
-        self._has_reply_only = not all(container.may_call_out for container in isolated.values())
+        self._has_reply_only = not all(container.allows_egress for container in isolated.values())
         self.families = FAMILIES if has_ipv6 else (IPV4,)
         self._other_firewalls.add_rules(self.families)
         self.rewrite()
@@ -67,9 +67,9 @@ class BridgeRules:
         previous = self._isolated.pop(task_id, None)
         if isolated is not None:
             self._isolated[task_id] = isolated
-            self._needs_rewrite |= not self._has_isolation or not (isolated.may_call_out or self._has_reply_only)
+            self._needs_rewrite |= not self._has_isolation or not (isolated.allows_egress or self._has_reply_only)
             self._has_isolation = True
-            self._has_reply_only |= not isolated.may_call_out
+            self._has_reply_only |= not isolated.allows_egress
         if previous != isolated:
             self._change(partial(self._filter.commit, isolation.change(removed=previous, added=isolated)))
 

@@ -73,7 +73,7 @@ class AttachedTask(NamedTuple):
             return None
         options = self.options
         return isolation.validate(
-            IsolatedContainer(host_link(task_id), self.address, options.may_call_out, options.hardware_address)
+            IsolatedContainer(host_link(task_id), self.address, options.allows_egress, options.hardware_address)
         )
 
 

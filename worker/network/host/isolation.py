@@ -114,7 +114,7 @@ class IsolatedContainer(NamedTuple):
 
     link: str
     address: str
-    may_call_out: bool
+    allows_egress: bool
     hardware_address: str = ""
 
 
@@ -163,7 +163,7 @@ def _elements(container: IsolatedContainer) -> dict[str, dict[str, tuple[_Value,
     link = _Value(f'"{container.link}"', container.link.encode().ljust(_LINK_NAME_BYTES, b"\0"))
     hardware = _Value(mac, bytes.fromhex(mac.replace(":", "")))
     address, address6 = _Value(container.address, ipv4.packed), _Value(ipv6, IPv6Address(ipv6).packed)
-    kinds = ("apart",) if container.may_call_out else ("apart", "answering")
+    kinds = ("apart",) if container.allows_egress else ("apart", "answering")
     return {
         FRAMES.family: {
             "links": (link,),

@@ -6,20 +6,20 @@ from msgspec import Struct, field
 class AttachOptions(Struct, frozen=True, omit_defaults=True):
     """`link` names the container's link to the gateway. If it is "", the container has only loopback.
 
-    With `is_apart`, it reaches the node's other containers only at published ports. Without `may_call_out`, it cannot
-    open outbound connections. `hardware_address` defaults to one derived from its IP address.
+    With `blocks_icc`, it reaches the node's other containers only at published ports. Without `allows_egress`, it
+    cannot open outbound connections. `hardware_address` defaults to one derived from its IP address.
     """
 
     link: str = "eth0"
-    is_apart: bool = field(default=False, name="is_apart")
+    blocks_icc: bool = field(default=False, name="is_apart")
     has_ipv6: bool = False
-    may_call_out: bool = field(default=True, name="may_call_out")
+    allows_egress: bool = field(default=True, name="may_call_out")
     hardware_address: str = ""
 
     @property
     def is_isolated(self) -> bool:
         """Whether it has isolation rules. A container without egress is also isolated from its neighbours."""
-        return bool(self.link) and (self.is_apart or not self.may_call_out)
+        return bool(self.link) and (self.blocks_icc or not self.allows_egress)
 
 
 DEFAULT_OPTIONS = AttachOptions()

@@ -63,7 +63,7 @@ class VethRepair(ABC, Generic[P]):
         """Raises FailedPrecondition, after everything else was restored, if a pair cannot be recreated."""
         for name in self._pins.restore():
             self.discard(name)
-        self._needs_comparison |= bool(self._watch.causes())
+        self._needs_comparison |= bool(self._watch.sender_ports())
         try:
             if self._needs_comparison:
                 self._restore_host_ends()

@@ -100,7 +100,12 @@ class Router:
         self.netns.changes.clear()
         self.netns.changes += self.netns.restore_sysctls()
         is_due = self._compare_at is not None and time.monotonic() >= self._compare_at
-        if self._watch.causes() or self._has_foreign_changes or is_due or not namespaces.is_pinned(self.netns.path):
+        if (
+            self._watch.sender_ports()
+            or self._has_foreign_changes
+            or is_due
+            or not namespaces.is_pinned(self.netns.path)
+        ):
             started = time.thread_time()
             with self._own_changes():
                 self._converge_links(views)
@@ -177,13 +182,13 @@ class Router:
     @contextmanager
     def _own_changes(self) -> Iterator[None]:
         """Keep our own changes from being mistaken for another program's."""
-        self._has_foreign_changes |= bool(self._watch.causes())
+        self._has_foreign_changes |= bool(self._watch.sender_ports())
         try:
             yield
         finally:
-            causes = self._watch.causes()
-            self._has_foreign_changes |= bool(causes - {0, self.netns.rtnl.port})
-            if causes and self._compare_at is None:
+            sender_ports = self._watch.sender_ports()
+            self._has_foreign_changes |= bool(sender_ports - {0, self.netns.rtnl.port})
+            if sender_ports and self._compare_at is None:
                 self._compare_at = time.monotonic() + self._compare_after_seconds
 
 

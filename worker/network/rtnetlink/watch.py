@@ -32,7 +32,7 @@ class Watch:
     def __init__(self, groups: Iterable[int] = _GROUPS) -> None:
         self._socket = _subscribe(groups)
 
-    def causes(self) -> set[int]:
+    def sender_ports(self) -> set[int]:
         """Return the netlink ports that changed something since the last call; 0 where the sender is unknown.
 
         Changes to retired links are ignored.

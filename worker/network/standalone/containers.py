@@ -173,16 +173,16 @@ class StandaloneSandboxes:
 
     async def _set_up_dns(self, sandbox: Sandbox, namespace: Path, dns_source: str) -> None:
         if not sandbox.attachments:
-            await self._dns.dismiss(sandbox.id)
+            await self._dns.unregister_client(sandbox.id)
             return
         nameservers = sandbox.dns_servers or (sandbox.gateway or self._host.gateway, *host_dns_servers())
-        await self._dns.admit(
+        await self._dns.register_client(
             sandbox.id,
             namespace,
             address=dns_source,
             dns_servers=sandbox.dns_servers,
             dns_search=sandbox.dns_search,
-            redirects=None if sandbox.has_names else nameservers,
+            redirects=None if sandbox.has_embedded_dns else nameservers,
             links=[link for attachment in sandbox.attachments for link in attachment.links],
         )
 
@@ -190,7 +190,7 @@ class StandaloneSandboxes:
         if sandbox.ports:
             await self._close_ports(sandbox.id)
         if sandbox.attachments:
-            await self._dns.dismiss(sandbox.id)
+            await self._dns.unregister_client(sandbox.id)
             await self._overlay.detach(sandbox.id)
             if any(attachment.is_node_local for attachment in sandbox.attachments):
                 await self._host.remove_bridge_ports(sandbox.id)
@@ -200,7 +200,7 @@ class StandaloneSandboxes:
 
 
 def _has_namespace(sandbox: Sandbox) -> bool:
-    return sandbox.alone_on in ("", NONE)
+    return sandbox.network_mode in ("", NONE)
 
 
 def _loses_port_target(sandbox: Sandbox, removed: Collection[SandboxAttachment]) -> bool:
@@ -213,10 +213,10 @@ def _finish_links(sandbox: Sandbox, namespace: Path, *, is_relinked: bool) -> st
 
     Return the source address of its DNS queries, "" if it is on no network with DNS.
     """
-    if sandbox.has_names and sandbox.attach_options.link:
+    if sandbox.has_embedded_dns and sandbox.attach_options.link:
         first = sandbox.attachments[0].address if sandbox.attachments else sandbox.address
         redirect_ports_to(first, namespace=namespace, link=sandbox.attach_options.link, link_address=sandbox.address)
-    elif sandbox.has_names and is_relinked:
+    elif sandbox.has_embedded_dns and is_relinked:
         stop_redirecting(namespace)
     return namespaces.visit(namespace, dns_source_address) if sandbox.attachments else ""
 

@@ -71,15 +71,15 @@ class SandboxAttachment(Struct, frozen=True, omit_defaults=True):
 class Sandbox(Struct, frozen=True, omit_defaults=True):
     """The network state of a running standalone container. It is stored in a file, so the JSON keys are fixed.
 
-    `alone_on` is "host" or "container:ID" if the container has no namespace of its own, "none" if it has no links, and
-    "" otherwise. A container that was disconnected from its last network has no links either, and its `ports` stay
+    `network_mode` is "host" or "container:ID" if the container has no namespace of its own, "none" if it has no links,
+    and "" otherwise. A container that was disconnected from its last network has no links either, and its `ports` stay
     reserved but closed. `attach_options`, `address`, `gateway` and `link_options` describe the link to the default
     bridge, which a container on local networks does not need.
     """
 
     id: str
     name: str
-    alone_on: str = field(default="", name="alone_on")
+    network_mode: str = field(default="", name="alone_on")
     attach_options: AttachOptions = field(default=AttachOptions(), name="joining")
     is_on_bridge: bool = False
     address: str = ""
@@ -88,7 +88,7 @@ class Sandbox(Struct, frozen=True, omit_defaults=True):
     ports: tuple[PortBinding, ...] = ()
     dns_servers: tuple[str, ...] = ()
     dns_search: tuple[str, ...] = ()
-    has_names: bool = field(default=False, name="has_names")
+    has_embedded_dns: bool = field(default=False, name="has_names")
     link_options: LinkOptions = LinkOptions()
     loopback6_ports: tuple[PortBinding, ...] = ()
     """The `ports` that were published without an address, and are served at ::1 too."""
@@ -105,8 +105,8 @@ def with_attachments(sandbox: Sandbox, attachments: tuple[SandboxAttachment, ...
         if not options.link:
             has_ipv6 = options.has_ipv6 or any(link.network.subnet6 for link in attachments if not link.is_node_local)
             options = AttachOptions(link=free_link([attachment.link for attachment in attachments]), has_ipv6=has_ipv6)
-        may_call_out = is_on_bridge or any(not attachment.network.is_internal for attachment in attachments)
-        options = replace(options, is_apart=not is_on_bridge, may_call_out=may_call_out)
+        allows_egress = is_on_bridge or any(not attachment.network.is_internal for attachment in attachments)
+        options = replace(options, blocks_icc=not is_on_bridge, allows_egress=allows_egress)
     else:
         options = AttachOptions(link="")
     link_options = sandbox.link_options if is_on_bridge else LinkOptions()

@@ -118,7 +118,7 @@ def at_start(id: str, spec: StandaloneSpec, requested: Sequence[RequestedEndpoin
         attach_options=options,
         dns_servers=container_spec.dns_servers,
         dns_search=container_spec.dns_search,
-        has_names=bool(attachments),
+        has_embedded_dns=bool(attachments),
         link_options=link_options,
     )
     return with_attachments(sandbox, attachments, is_on_bridge=bool(options.link))
@@ -180,9 +180,9 @@ def check_connectable(
     check_interface_names([*spec.endpoints, requested.endpoint])
     if sandbox is None:
         return
-    if sandbox.alone_on or is_exclusive_mode(name):
+    if sandbox.network_mode or is_exclusive_mode(name):
         raise FailedPrecondition(
-            f"a running container cannot be moved to or from network {sandbox.alone_on or name}",
+            f"a running container cannot be moved to or from network {sandbox.network_mode or name}",
             remedy="Stop it first.",
         )
     if requested.is_bridge and requested.endpoint != StandaloneEndpoint(requested.endpoint.network):

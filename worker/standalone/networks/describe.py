@@ -86,6 +86,6 @@ def _on_attachment(attachment: SandboxAttachment, aliases: tuple[str, ...]) -> A
 
 def networks_of(sandbox: Sandbox) -> list[tuple[str, str]]:
     """Return the id and name of each network that a container is on."""
-    built_in = BRIDGE if sandbox.is_on_bridge else sandbox.alone_on
+    built_in = BRIDGE if sandbox.is_on_bridge else sandbox.network_mode
     attached = [(attachment.network_id, attachment.network.name) for attachment in sandbox.attachments]
     return [(built_in_id(built_in), built_in), *attached] if built_in in BUILT_IN else attached

@@ -191,16 +191,16 @@ class StandaloneNetworks:
             )
         link = links[index]
         if (sandbox := self._sandbox(id)) is not None:
-            if sandbox.alone_on not in ("", NONE):
+            if sandbox.network_mode not in ("", NONE):
                 raise FailedPrecondition(
-                    f"container cannot be disconnected from {sandbox.alone_on} network", remedy="Stop it first."
+                    f"container cannot be disconnected from {sandbox.network_mode} network", remedy="Stop it first."
                 )
             async with self.provider.locked() as network:
                 sandbox = network.standalone.by_id[id]
                 attachments = tuple(other for other in sandbox.attachments if other.network_id != link.network_id)
                 is_on_bridge = sandbox.is_on_bridge and link.network_name != BRIDGE
                 await network.standalone.put(
-                    with_attachments(replace(sandbox, alone_on=""), attachments, is_on_bridge=is_on_bridge)
+                    with_attachments(replace(sandbox, network_mode=""), attachments, is_on_bridge=is_on_bridge)
                 )
             await self._after_disconnect(id, link.network_id, link.network_name)
         return replace(spec, endpoints=spec.endpoints[:index] + spec.endpoints[index + 1 :])
@@ -295,10 +295,10 @@ class StandaloneNetworks:
         async with self.provider.locked() as network:
             if text.startswith(OF_CONTAINER):
                 other = namespace_owner(text, joinable_sandboxes(network))
-                await network.standalone.put(Sandbox(id, spec.name, alone_on=OF_CONTAINER + other.id))
+                await network.standalone.put(Sandbox(id, spec.name, network_mode=OF_CONTAINER + other.id))
                 return replace(join_result_of(other, network), shares_with=other.id)
             created = await network.standalone.put(
-                Sandbox(id, spec.name, alone_on=text, attach_options=AttachOptions(link=""))
+                Sandbox(id, spec.name, network_mode=text, attach_options=AttachOptions(link=""))
             )
         await self.emit_event("connect", (await self._resolve(spec.endpoints[0])).network, container=id)
         return join_result_of(created, network)

@@ -91,7 +91,7 @@ class LocalNetworksServicer(local_pb2_grpc.LocalNetworksServicer):
             joined = await self._networks.join(id, spec)
             yield build_pb2.BuildNetwork(
                 network_namespace=joined.namespace,
-                dns_servers=[EMBEDDED_DNS_ADDRESS] if joined.has_names else [],
+                dns_servers=[EMBEDDED_DNS_ADDRESS] if joined.has_embedded_dns else [],
                 machines_resolver=joined.gateway,
             )
             await asyncio.Event().wait()  # until the caller goes away

@@ -36,18 +36,18 @@ class JoinResult(Struct, frozen=True):
     namespace: str
     address: str = ""
     gateway: str = ""
-    has_names: bool = False
+    has_embedded_dns: bool = False
     linked: tuple[LinkedContainer, ...] = ()
     shares_with: str = ""
 
 
 def join_result_of(sandbox: Sandbox, network: "Networks", *, linked: tuple[LinkedContainer, ...] = ()) -> JoinResult:
-    if sandbox.alone_on == HOST:
+    if sandbox.network_mode == HOST:
         return JoinResult(HOST, gateway=_LOOPBACK)
-    address = sandbox.attachments[0].address if sandbox.attachments and sandbox.has_names else sandbox.address
+    address = sandbox.attachments[0].address if sandbox.attachments and sandbox.has_embedded_dns else sandbox.address
     # A container that starts on no network needs the gateway in its resolv.conf and hosts once it is connected.
-    gateway = sandbox.gateway or ("" if sandbox.alone_on else network.host.gateway)
-    return JoinResult(str(network.host.namespace_of(sandbox.id)), address, gateway, sandbox.has_names, linked)
+    gateway = sandbox.gateway or ("" if sandbox.network_mode else network.host.gateway)
+    return JoinResult(str(network.host.namespace_of(sandbox.id)), address, gateway, sandbox.has_embedded_dns, linked)
 
 
 async def probe_socket_of(sandbox: Sandbox, network: "Networks") -> tuple[str, socket.socket]:
@@ -94,8 +94,8 @@ def namespace_owner(text: str, sandboxes: Iterable[Sandbox]) -> Sandbox:
     """Return the container whose namespace "container:NAME" means. Raises FailedPrecondition."""
     name = text.removeprefix(OF_CONTAINER)
     other = find_running(name, sandboxes)
-    if other is not None and other.alone_on.startswith(OF_CONTAINER):
-        other = find_running(other.alone_on.removeprefix(OF_CONTAINER), sandboxes)
+    if other is not None and other.network_mode.startswith(OF_CONTAINER):
+        other = find_running(other.network_mode.removeprefix(OF_CONTAINER), sandboxes)
     if other is None:
         raise FailedPrecondition(
             f"cannot join network of a non running container: {name}", remedy="Start that container first."

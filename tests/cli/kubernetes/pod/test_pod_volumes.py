@@ -3,7 +3,7 @@
 import pytest
 from lib.kubernetes_pods import Translated, config_map, pod_with, refusal, secret, translated
 
-from pyswarm.manager.orchestrator.updates.in_place import with_files_of
+from pyswarm.manager.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.proto.model.spec import Mount, TaskSpec, files_of
 from pyswarm.proto.model.states import MountType
 
@@ -46,8 +46,8 @@ def test_a_renamed_config_map_changes_more_than_the_files_so_that_tasks_are_repl
         return translated(spec, config_map(name, f"{{a: {content}}}")).task
 
     old, edited, renamed = task_of("c-1", "old"), task_of("c-1", "new"), task_of("c-2", "new")
-    assert with_files_of(old, edited) == edited
-    assert with_files_of(old, renamed) != renamed
+    assert with_in_place_files(old, edited) == edited
+    assert with_in_place_files(old, renamed) != renamed
 
 
 def test_an_empty_value_of_a_secret_is_an_empty_file() -> None:

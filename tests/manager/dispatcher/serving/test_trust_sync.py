@@ -18,7 +18,7 @@ from pyswarm.common.pki.trust_follower import TrustFollower
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.dispatcher.trust_reports import (
-    TURNS_PER_SECOND,
+    RENEWALS_PER_SECOND,
     RenewalSlots,
     TrustReport,
     expected_trust_report,
@@ -244,10 +244,10 @@ async def test_agents_that_ask_all_at_once_renew_in_turns():
         await time_passes(SETTLE_SECONDS)
         assert {agent.report for agent in agents} == {expected_trust_report(ROOTS.reissue)}
         gaps = [later - earlier for earlier, later in pairwise(sorted(agent.renewed_at for agent in agents))]
-        assert min(gaps) == pytest.approx(1 / TURNS_PER_SECOND, rel=0.1)
+        assert min(gaps) == pytest.approx(1 / RENEWALS_PER_SECOND, rel=0.1)
 
 
 def test_a_node_that_keeps_asking_does_not_delay_the_others():
     turns = RenewalSlots()
     assert {turns.wait_seconds("eager", now=1.0, at_least_seconds=2.0) for _ in range(100)} == {2.0}
-    assert turns.wait_seconds("other", now=1.0) == pytest.approx(2.0 + 1 / TURNS_PER_SECOND)
+    assert turns.wait_seconds("other", now=1.0) == pytest.approx(2.0 + 1 / RENEWALS_PER_SECOND)

@@ -140,8 +140,8 @@ def test_what_a_snapshot_covers_is_left_for_a_thread_to_free() -> None:
     log = journal(*entries(1, 10))
     log.deleteEntriesTo(4)
     log.deleteEntriesTo(2)
-    assert log.take_covered() == entries(1, 6)
-    assert log.take_covered() == []
+    assert log.take_compacted() == entries(1, 6)
+    assert log.take_compacted() == []
 
 
 def test_large_entries_are_not_kept_for_slow_followers_beyond_a_size() -> None:

@@ -131,7 +131,7 @@ def test_no_altered_byte_goes_unnoticed(tmp_path_factory: pytest.TempPathFactory
 def test_a_hurried_throttle_no_longer_pauses() -> None:
     pace = Throttle(share=0.000_000_1)
     pace.begin()
-    pace.hurry()
+    pace.unthrottle()
     worker = threading.Thread(target=_work, args=(pace,))
     worker.start()
     worker.join(10)
@@ -142,7 +142,7 @@ def test_hurry_ends_a_pause_at_once() -> None:
     pace = Throttle(share=0.000_000_1)
     worker = threading.Thread(target=_work, args=(pace,))
     worker.start()
-    pace.hurry()
+    pace.unthrottle()
     worker.join(10)
     assert not worker.is_alive()
 
@@ -151,4 +151,4 @@ def _work(pace: Throttle) -> None:
     pace.begin()
     for number in range(200):
         sum(range(number * 50))
-        pace.rest()
+        pace.pause_if_due()

@@ -523,10 +523,10 @@ SCRIPTS: dict[str, Callable[..., None]] = {
     "bound_commit": test_a_commit_index_without_a_match_commits_nothing,
     "keep_matching_tail": test_a_late_append_cuts_nothing_that_was_acknowledged,
     "match_reply_terms": test_an_acknowledgement_of_an_earlier_leadership_does_not_count,
-    "limit_under_way": test_in_flight_bytes_to_a_silent_follower_are_bounded,
+    "limit_in_flight": test_in_flight_bytes_to_a_silent_follower_are_bounded,
     "ignore_late_rewinds": test_a_late_rewind_does_not_move_the_leader_back_again,
     "rewind_to_committed": test_one_rewind_reaches_behind_a_divergent_tail,
-    "hold_to_acknowledged": test_a_follower_is_never_rewound_below_its_match_index,
+    "never_rewind_match": test_a_follower_is_never_rewound_below_its_match_index,
     "count_votes_once": test_a_vote_counts_once_however_often_it_arrives,
     "members_only": test_a_newer_term_of_a_non_member_does_not_end_leadership,
     "refuse_removed": partial(
@@ -552,7 +552,7 @@ def test_a_script_fails_without_its_rule(member: Make, name: str) -> None:
     ("name", "script"),
     [
         ("restore_before_answer", test_a_received_snapshot_is_not_called_installed_before_it_is),
-        ("number_pieces", test_two_streams_of_snapshots_are_never_spliced),
+        ("check_chunk_order", test_two_streams_of_snapshots_are_never_spliced),
     ],
 )
 def test_a_snapshot_script_fails_without_its_rule(

@@ -43,7 +43,7 @@ async def test_one_snapshot_is_hurried_and_the_next_is_throttled_again(tmp_path:
     with ThreadPoolExecutor(1) as executor:
         job = job_of(store, executor, share=0.000_000_1)
         job.serialize("", ((NOOP_COMMAND, 5, 1), (NOOP_COMMAND, 4, 1), None))
-        job.hurry()
+        job.unthrottle()
         # Its turn comes when the thread is free.
         async with asyncio.timeout(TIMEOUT_SECONDS):
             await asyncio.get_running_loop().run_in_executor(executor, lambda: None)

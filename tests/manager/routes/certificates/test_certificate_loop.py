@@ -301,7 +301,7 @@ def test_a_host_that_always_fails_is_neither_rate_limited_nor_paused(self_test):
         else:
             placed = jobs.OrderPlaced(AcmeOrder(account.directory, "/1"), self_test)
             outcome = self_test if self_test and not job.may_order_untested else placed
-        record = schedule.after_attempt(record, job, outcome, now=now, draw=0.0)
+        record = schedule.after_attempt(record, job, outcome, now=now, jitter=0.0)
         now = record.next_attempt_at
     assert record.failed_orders > limits.failures_until_pause.burst
 

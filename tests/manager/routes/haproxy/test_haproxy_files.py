@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.manager.orchestrator.updates.in_place import with_files_of
+from pyswarm.manager.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.haproxy.config import ROUTE_BYTES_MAX, Backend, render, route_bytes
 from pyswarm.manager.routes.haproxy.container import container_spec
@@ -44,21 +44,21 @@ def test_the_files_do_not_depend_on_the_order_of_routes():
 
 
 def test_certificates_are_added_and_removed_without_new_tasks():
-    assert with_files_of(template("a", "b"), template("b", "c", "d")) == template("b", "c", "d")
+    assert with_in_place_files(template("a", "b"), template("b", "c", "d")) == template("b", "c", "d")
 
 
 def test_without_the_label_added_files_need_new_tasks():
     before, after = changed(template("a"), labels={}), changed(template("a", "b"), labels={})
-    assert with_files_of(before, after) is before
-    assert with_files_of(before, template("a", "b")) is before
+    assert with_in_place_files(before, after) is before
+    assert with_in_place_files(before, template("a", "b")) is before
 
 
 def test_a_file_outside_the_directory_or_another_owner_needs_new_tasks():
     before, after = template("a"), template("b")
     secrets = after.container_spec.secrets
-    assert with_files_of(before, changed(after, secrets=(*secrets, SecretReference("id", "other")))) == after
+    assert with_in_place_files(before, changed(after, secrets=(*secrets, SecretReference("id", "other")))) == after
     owned = tuple(replace(each, file=replace(each.file, uid="7")) for each in secrets)
-    assert with_files_of(before, changed(after, secrets=owned)) is before
+    assert with_in_place_files(before, changed(after, secrets=owned)) is before
 
 
 def test_no_certificate_that_haproxy_cannot_load_is_accepted(tmp_path: Path):

@@ -4,7 +4,7 @@ import pytest
 from lib.pool_world import PoolWorld, database
 
 from pyswarm.manager.volumes.cluster.requests import take_snapshot
-from pyswarm.manager.volumes.records import part_of
+from pyswarm.manager.volumes.records import operation_volume
 from pyswarm.manager.volumes.requests import back_up, discard
 from pyswarm.manager.volumes.restore_request import restore
 from pyswarm.proto.errors import FailedPrecondition
@@ -18,7 +18,9 @@ def world() -> PoolWorld:
     world = PoolWorld()
     world.create(database(*NAMES))
     world.until(lambda: world.running("db"))
-    world.pools["n1"].repositories[part_of(world.volume("wal")).repository] = [[]]  # so that the backups' ids differ
+    world.pools["n1"].repositories[operation_volume(world.volume("wal")).repository] = [
+        []
+    ]  # so that the backups' ids differ
     for number in (1, 2, 3):
         for name in NAMES:
             world.data(name).append(number)
@@ -55,7 +57,7 @@ def test_without_a_counterpart_only_the_flag_restores_one_volume(world: PoolWorl
 
 
 def test_a_backup_that_reached_one_repository_is_not_mixed_with_an_older_one(world: PoolWorld):
-    world.pools["n1"].repositories[part_of(world.volume()).repository].append([1, 2, 3])
+    world.pools["n1"].repositories[operation_volume(world.volume()).repository].append([1, 2, 3])
     tasks = world.running("db")
     operation = world.perform(restore)
     assert "were not made together" in operation.error

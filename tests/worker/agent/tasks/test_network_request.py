@@ -87,7 +87,7 @@ def test_expected_ports_are_the_published_or_else_the_exposed_ones(task: Accepte
 
 def test_a_container_on_a_network_uses_the_nodes_dns_server_and_its_hostname_is_its_first_address():
     task = on("a", addresses=("10.0.0.2",), dns_servers=("9.9.9.9",), hostname="db")
-    joined = JoinedNetwork("/netns", "10.0.0.2", "172.30.0.1", has_names=True)
+    joined = JoinedNetwork("/netns", "10.0.0.2", "172.30.0.1", has_embedded_dns=True)
     config = container_config(task, node_id="n1", node=NodeDescription(), joined=joined)
     assert (list(config.dns_servers), list(config.extra_hosts)) == (["127.0.0.11"], ["db:10.0.0.2"])
     assert network_request_of(task).dns_servers == ("9.9.9.9",)

@@ -32,7 +32,7 @@ def test_no_kind_of_container_is_reachable_at_its_own_address(node: RoutedNode):
                 if network != "bridge":
                     assert is_open(node.lan, NODE6, 8080 + number, inside, 80), network
                     targets[node.bridge_address(network, ipv6=True)] = inside
-            task = await node.networks.host.attach("task", AttachOptions(is_apart=True))
+            task = await node.networks.host.attach("task", AttachOptions(blocks_icc=True))
             targets[task.address] = task.namespace
             for address, inside in targets.items():
                 assert is_closed(node.lan, address, 80, inside), f"the target of a published port at {address}"

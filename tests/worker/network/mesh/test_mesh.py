@@ -38,7 +38,7 @@ from pyswarm.worker.network.views import NetworkUpdate
 pytestmark = pytest.mark.kernel
 
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
-ON_NETWORK = AttachOptions(link="eth1", is_apart=True, has_ipv6=True)
+ON_NETWORK = AttachOptions(link="eth1", blocks_icc=True, has_ipv6=True)
 
 
 def both(port: int) -> list[tuple[str, int, int]]:

@@ -59,7 +59,7 @@ def test_a_successor_changes_nothing_and_knows_the_attached_containers(nodes: No
         generation = nft.generation()
         nodes.run(node.overlay.converge(node.views))
         nodes.attach(CLIENT, client)
-        assert (nft.generation(), watch.causes() - {0}) == (generation, set())
+        assert (nft.generation(), watch.sender_ports() - {0}) == (generation, set())
     assert "eth0" in client.ip("link", "show", "up")
 
 

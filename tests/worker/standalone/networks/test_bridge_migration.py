@@ -29,10 +29,10 @@ async def start_routed(node: RoutedNode, name: str, address: str, port: int) -> 
     sandbox = Sandbox(
         container_id(name),
         name,
-        attach_options=AttachOptions("eth1", is_apart=True),
+        attach_options=AttachOptions("eth1", blocks_icc=True),
         attachments=(attachment,),
         ports=published(port, "0.0.0.0"),
-        has_names=True,
+        has_embedded_dns=True,
     )
     async with node.own.provider.locked() as networks:
         networks.take(NetworkUpdate(networks=(NetworkViewUpdate("routed", attachment.network),)))
