@@ -97,7 +97,7 @@ def verify_key_possession(root: RootCA, certificate_pem: str, csr_pem: str, sign
     # Bypass the cache, because the caller is anonymous and may send a large certificate.
     if not is_trusted.__wrapped__(certificate_pem.encode(), root.bundle_pem.encode()):
         raise PermissionDenied(
-            "the certificate was not issued by this cluster, or by a root CA that it has retired", remedy=REJOIN_REMEDY
+            "the certificate was not issued by this cluster, or its root CA has been retired", remedy=REJOIN_REMEDY
         )
     certificate = x509.load_pem_x509_certificate(certificate_pem.encode())
     if not is_renewal_signed(csr_pem, signature, certificate):

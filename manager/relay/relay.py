@@ -159,7 +159,10 @@ class Relay:
         if forward is None or forward.owner != _owner():
             raise _forward_ended()
         if request.port not in forward.control.request.forward.ports:
-            raise PermissionDenied(f"port {request.port} is not part of this forward", remedy="Start a forward for it.")
+            raise PermissionDenied(
+                f"port {request.port} is not part of this forward",
+                remedy="Run `pyswarm service port-forward` with that port.",
+            )
 
         async def invite(stream_id: str) -> pb.RelayedTask:
             if forward.requests.full():

@@ -56,7 +56,7 @@ class _PublishedPorts:
             owner = self._owners.get((requested, port.protocol)) if requested else None
             first = next(iter(port.targets))
             if owner == source.subject and key != first:
-                # Do not give the second service a free port: it would keep that port if it later came first.
+                # A free port is no substitute: the service would keep it even after the first one was removed.
                 source.warn("", f"is published only for the service {first}, not for {key}: a port has one service")
                 continue
             if owner is not None:

@@ -165,7 +165,7 @@ class TargetBackupsServicer:
         is_admin = caller_rights().is_admin
         if self._calls_by_is_admin[is_admin] >= CALLS_MAX:
             raise ResourceExhausted(
-                f"the leader is already reading backup targets for {CALLS_MAX} commands",
+                f"too many commands are reading backup targets: the limit is {CALLS_MAX} at a time",
                 remedy="Try again when one of them has ended.",
             )
         self._calls_by_is_admin[is_admin] += 1

@@ -90,7 +90,7 @@ class NetworkTable:
                 yield _as_stopping(snapshot.task(task_id), contribution)
 
     def follow(self, events: Iterable[Event], snapshot: Snapshot) -> list[StoppingTask]:
-        """Apply the commit that produced `snapshot`. Return the tasks that were serving and that it stops."""
+        """Apply the commit that produced `snapshot`. Return the serving tasks that the commit stops."""
         previous, self.snapshot = self.snapshot, snapshot
         affected = self._affected_by(events)
         for network_id in sorted(affected.networks):
