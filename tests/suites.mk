@@ -10,8 +10,8 @@ walks: test-prerequisites
 test-upgrade: test-prerequisites
 	@$(PYTEST) -q tests/e2e/upgrade.py $(OPTIONS)
 
-# The suites that are a directory of tests/e2e. All but the first two need micromamba.
-DIRECTORY_SUITES = test-identity test-operations test-kubernetes test-volumes test-routes test-windows
+# The suites that are a directory of tests/e2e. All but the first three need micromamba.
+DIRECTORY_SUITES = test-identity test-operations test-projects test-kubernetes test-volumes test-routes test-windows
 PREPARE_kubernetes = $(PY) tests/lib/manifest_tools.py
 PREPARE_routes = $(PY) tests/lib/manifest_tools.py
 PREPARE_volumes = $(PY) tests/lib/backup_stores.py
