@@ -42,6 +42,7 @@ from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
 
 _NO_DOT_ENV = IgnoredDotEnv()
+_NO_VARIABLES: Mapping[str, str] = {}
 
 
 class StackFile(Struct, frozen=True):
@@ -100,10 +101,17 @@ def parse_stack(
         raise _with_unset_hint(error, interpolation) from error
 
 
-def parse_tree(tree: Table, *, stack: str) -> StackFile:
-    """Like `parse_stack`, for a generated tree, which has no variables and refers to no files."""
+def parse_tree(
+    tree: Table,
+    *,
+    stack: str,
+    environment: Mapping[str, str] = _NO_VARIABLES,
+    read_text: ReadText = _no_file_access,
+    folder: str = "",
+) -> StackFile:
+    """Like `parse_stack`, for a tree that needs no merging and no interpolation."""
     check_stack_name(stack)
-    return _stack_of(Section(tree, ""), stack, {}, _NO_DOT_ENV, _no_file_access, "", Warnings())
+    return _stack_of(Section(tree, ""), stack, environment, _NO_DOT_ENV, read_text, folder, Warnings())
 
 
 def _stack_of(

@@ -1,0 +1,29 @@
+"""A loaded Compose project. Each step of `pyswarm up` returns a copy with a changed tree."""
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from pyswarm.cli.compose.document import Table
+
+
+class Project(Struct, frozen=True):
+    """The files of a project as one tree, with variables replaced.
+
+    `default_name` is the name that the project would have without `--name`. `directory` is absolute, and every relative
+    path in `tree` starts there, whichever file it was written in. `environment` has the variables of the process and of
+    `.env`. `files` are the Compose files that were given or discovered, as messages name them.
+
+    In `tree`, `include`, `extends`, `profiles`, `env_file`, `label_file` and `volumes_from` are resolved and gone, and
+    so are list entries that a later one overrides. Each service is a mapping. `inactive_services` are those that no
+    active profile selects; they are not in `tree`.
+    """
+
+    name: str
+    default_name: str
+    directory: str
+    environment: Mapping[str, str]
+    tree: Table
+    inactive_services: frozenset[str] = frozenset()
+    warnings: tuple[str, ...] = ()
+    files: tuple[str, ...] = ()
