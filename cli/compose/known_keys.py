@@ -213,10 +213,11 @@ ROUTE = KnownKeys(
 )
 _EXCLUSIVE = {"exclusive": "Write `x-exclusive: true`, which Docker tolerates."}
 MOUNT = KnownKeys(
-    frozenset({"type", "source", "target", "read_only", "tmpfs", "volume", "bind", "task"}),
+    frozenset({"type", "source", "target", "read_only", "tmpfs", "volume", "bind", "task", "image"}),
     ignored={"consistency": "it applies only to Docker Desktop"},
-    refused={"image": "Use a volume that the image fills, or a config.", **_EXCLUSIVE},
+    refused=_EXCLUSIVE,
 )
+IMAGE_MOUNT = KnownKeys(frozenset({"subpath"}))
 BIND = KnownKeys(frozenset({"propagation", "create_host_path", "recursive"}), ignored={"selinux": _NO_EFFECT})
 TMPFS = KnownKeys(frozenset({"size", "mode"}))
 TASK_VOLUME = KnownKeys(frozenset({"memory", "size"}))

@@ -85,7 +85,7 @@ def writes_data(mount: Mount) -> bool:
     """Whether another task could write the same files. Sockets and the kernel's file systems hold no data."""
     if is_cluster_mount(mount):
         return True  # only one task at a time can use it, even for reading
-    if mount.read_only or not mount.source or mount.type is MountType.TASK:
+    if mount.read_only or not mount.source or mount.type in (MountType.TASK, MountType.IMAGE):
         return False
     if mount.type is MountType.BIND and not mount.exclusive:
         return not mount.source.endswith(".sock") and not f"{mount.source}/".startswith(_KERNEL_DIRECTORIES)

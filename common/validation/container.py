@@ -9,7 +9,7 @@ from pyswarm.common.specs.backup_labels import backup_label_problems
 from pyswarm.common.specs.cluster_volumes import cluster_mount_problems, is_cluster_mount
 from pyswarm.common.specs.mount_target import is_reserved_target
 from pyswarm.common.specs.mount_text import PROPAGATIONS, is_tmpfs_option
-from pyswarm.common.specs.volume_options import volume_problems
+from pyswarm.common.specs.volume_options import is_node_local_volume, volume_problems
 from pyswarm.common.template.placeholders import has_placeholder, placeholder_problems
 from pyswarm.common.validation.confinement import confinement_problems
 from pyswarm.common.validation.health import health_problems
@@ -22,7 +22,7 @@ from pyswarm.common.values.signals import is_signal
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.proto.errors import InvalidReference
 from pyswarm.proto.model.confinement import OF_THE_NODE
-from pyswarm.proto.model.spec import ContainerSpec, Mount, VolumeSpec
+from pyswarm.proto.model.spec import ContainerSpec, Mount, VolumeSpec, image_of_mount
 from pyswarm.proto.model.states import MountType
 
 _HOSTNAME = re.compile(r"(?=.{1,253}$)\w(?:[\w-]{0,61}\w)?(?:\.\w[\w-]{0,62}+)*", re.ASCII)
@@ -125,12 +125,13 @@ def _mount_problems(mounts: tuple[Mount, ...], *, is_privileged: bool) -> Iterat
             yield Problem(f"the tmpfs at {target} has a source", "Remove the source: a tmpfs starts empty.")
         yield from negative_problems(f"tmpfs size at {target}", mount.tmpfs_size_bytes)
         yield from _option_problems(mount)
+        yield from _image_problems(mount)
 
 
 def _option_problems(mount: Mount) -> Iterator[Problem]:
     for kind, has_options in (
         (MountType.BIND, mount.propagation or mount.non_recursive or mount.create_source),
-        (MountType.VOLUME, mount.subpath and mount.type is not MountType.TASK),
+        (MountType.VOLUME, mount.subpath and mount.type not in (MountType.TASK, MountType.IMAGE)),
         (MountType.TASK, mount.in_memory),
         (MountType.TMPFS, mount.tmpfs_options),
     ):
@@ -160,6 +161,28 @@ def _option_problems(mount: Mount) -> Iterator[Problem]:
     for option in mount.tmpfs_options:
         if not is_tmpfs_option(option):
             yield Problem(f'invalid tmpfs option "{option}"', "Use mode=, uid=, gid=, nr_inodes=, exec or suid.")
+
+
+def _image_problems(mount: Mount) -> Iterator[Problem]:
+    if image := image_of_mount(mount):
+        yield from problems_from(parse_reference, image)
+    if mount.type is MountType.IMAGE:
+        if not mount.source:
+            yield Problem(f"the image mount at {mount.target} has no source", "Name an image as its source.")
+        if mount.writable and mount.read_only:
+            yield Problem(f"the image mount at {mount.target} is both read-only and writable", "Remove one of the two.")
+        if mount.exclusive or mount.create_subpath:
+            yield Problem(
+                f"the image mount at {mount.target} has options of a volume mount",
+                "Remove exclusive and create_subpath.",
+            )
+    elif mount.writable:
+        yield Problem(f"the mount at {mount.target} has options of an image mount", "Use type=image.")
+    if mount.seed_image and not is_node_local_volume(mount):
+        yield Problem(
+            f"the mount at {mount.target} cannot be seeded from an image",
+            "Remove the seed, or use a named volume of the driver local without driver options.",
+        )
 
 
 def _volume_problems(mount: Mount, volume: VolumeSpec) -> Iterator[Problem]:

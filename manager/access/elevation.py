@@ -96,7 +96,7 @@ def _findings(record: Struct, path: str) -> Iterator[tuple[str, str, str]]:
 
 
 def _mount_type(mount: spec.Mount, kind: MountType) -> Iterator[str]:
-    if kind not in (MountType.VOLUME, MountType.TMPFS, MountType.TASK):
+    if kind not in (MountType.VOLUME, MountType.TMPFS, MountType.TASK, MountType.IMAGE):
         yield f"the bind mount {mount.source} gives access to the node"
 
 

@@ -61,9 +61,12 @@ class FlaggedValue(NamedTuple):
     flag: str
 
 
-FLAGGED_VALUES: Final[Mapping[type[Struct], FlaggedValue]] = {
-    Mount: FlaggedValue("type", MountType.TASK, MountType.TMPFS, "is_task_volume"),
-    UpdateConfig: FlaggedValue("failure_action", FailureAction.RETRY, FailureAction.PAUSE, "retries_failed_tasks"),
+FLAGGED_VALUES: Final[Mapping[type[Struct], tuple[FlaggedValue, ...]]] = {
+    Mount: (
+        FlaggedValue("type", MountType.TASK, MountType.TMPFS, "is_task_volume"),
+        FlaggedValue("type", MountType.IMAGE, MountType.TMPFS, "is_image"),
+    ),
+    UpdateConfig: (FlaggedValue("failure_action", FailureAction.RETRY, FailureAction.PAUSE, "retries_failed_tasks"),),
 }
 """Values that the model's enums gained after a release. `sent_as` must be harmless to a reader that misses the flag."""
 
@@ -121,8 +124,9 @@ def check_match(record_class: type[Struct], descriptor: Descriptor) -> None:
     """Raise `TypeError` unless record and message have the same fields of the same types, all the way down."""
     infos = {f.name: f for f in _sent_fields(record_class)}
     fields = dict(descriptor.fields_by_name)
-    if (flagged := FLAGGED_VALUES.get(record_class)) and fields.pop(flagged.flag, None) is None:
-        raise TypeError(f"message {descriptor.name} lacks {flagged.flag}")
+    for flagged in FLAGGED_VALUES.get(record_class, ()):
+        if fields.pop(flagged.flag, None) is None:
+            raise TypeError(f"message {descriptor.name} lacks {flagged.flag}")
     if infos.keys() != fields.keys():
         differing = sorted(infos.keys() ^ fields.keys())
         raise TypeError(f"{record_class.__name__} and message {descriptor.name} differ in {', '.join(differing)}")
@@ -132,7 +136,8 @@ def check_match(record_class: type[Struct], descriptor: Descriptor) -> None:
 
 def sent_values(enum: type[IntEnum]) -> list[IntEnum]:
     """Return the values of a model's enum that the protobuf enum has too."""
-    return [value for value in enum if all(value is not flagged.value for flagged in FLAGGED_VALUES.values())]
+    unsent = [flagged.value for flagged_values in FLAGGED_VALUES.values() for flagged in flagged_values]
+    return [value for value in enum if all(value is not other for other in unsent)]
 
 
 @cache
@@ -209,14 +214,15 @@ def _encoder(record_class: type[Struct]) -> Callable[[Struct], dict[str, Any]]:
                 values[name] = convert(value)
         return values
 
-    flagged = FLAGGED_VALUES.get(record_class)
-    if flagged is None:
+    flagged_values = FLAGGED_VALUES.get(record_class)
+    if flagged_values is None:
         return encode
 
     def encode_with_flag(record: Struct) -> dict[str, Any]:
         values = encode(record)
-        if values[flagged.field] is flagged.value:
-            values |= {flagged.field: flagged.sent_as, flagged.flag: True}
+        for flagged in flagged_values:
+            if values[flagged.field] is flagged.value:
+                values |= {flagged.field: flagged.sent_as, flagged.flag: True}
         return values
 
     return encode_with_flag
@@ -247,7 +253,7 @@ def _decoder(record_class: type[Struct]) -> _Decoder:
     names = tuple(f.name for f in fields)
     read = _reader(names)
     converters = tuple((f.name, d) for f in fields if (d := _field_decoder(f)) is not None)
-    if flagged := FLAGGED_VALUES.get(record_class):
+    for flagged in FLAGGED_VALUES.get(record_class, ()):
         converters = tuple((name, _flag_decoder(flagged, d) if name == flagged.field else d) for name, d in converters)
 
     def decode(message: Message) -> Struct:

@@ -63,12 +63,13 @@ class VolumeSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     """`source` is a directory of the node, or a volume's name; an anonymous volume is removed with its container.
     A mount of type TASK is a directory that is removed with the task; its containers share it by naming one `source`.
+    A mount of type IMAGE shows the files of the image `source`, and is read-only unless it is `writable`.
 
     A new volume is populated with what the image has at `target`, unless `no_copy` is set. With `rslave`, later mounts
     below the directory on the node are visible in the container.
 
     An operator may set any `source`, `target` and `subpath`: the runtime validates the first two again after
-    templates, and resolves `subpath` inside the volume.
+    templates, and resolves `subpath` inside the volume or image.
     """
 
     type: ByValue[MountType] = MountType.BIND
@@ -87,7 +88,7 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     create_source: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
     """Create the source directory if it is missing, as `-v` does."""
     subpath: Annotated[str, SpecField(OPERATOR, since=2)] = ""
-    """A subdirectory of the volume to mount instead of its root."""
+    """A directory or file of the volume or image to mount instead of its root."""
     tmpfs_options: Annotated[tuple[str, ...], SpecField(BY_VALUE, since=2)] = ()
     """In the syntax of mount(8): "mode=1777", "exec"."""
     exclusive: Annotated[bool, SpecField(OPERATOR, since=3, guarded=False)] = False
@@ -98,6 +99,14 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     """Create `subpath` if the volume lacks it."""
     in_memory: Annotated[bool, SpecField(OPERATOR, since=3, guarded=False)] = False
     """Make a task volume a tmpfs, limited to `tmpfs_size_bytes` if that is set."""
+    writable: Annotated[
+        bool, SpecField(OPERATOR, since=4, agent="image-mounts", runtime="writable", label="writable image mounts")
+    ] = False
+    """Give an image mount a copy-on-write layer, which is removed with the container."""
+    seed_image: Annotated[
+        str, SpecField(OPERATOR, since=4, agent="volume-seeds", runtime="seed_image", guarded=False)
+    ] = ""
+    """The image whose files a `local` volume gets if it is created for this mount. Changing it restarts no task."""
 
 
 PIPE_PREFIX = "\\\\.\\pipe\\"
@@ -383,10 +392,31 @@ def named_containers(task: TaskSpec) -> dict[str, ContainerSpec]:
 
 
 def images_of(task: TaskSpec) -> tuple[str, ...]:
-    """Return the distinct images of a task's containers, the main one's first."""
-    if not task.companions:
+    """Return the distinct images that a task uses: its containers', the main one's first, then its mounts'."""
+    if not task.companions and not task.container_spec.mounts:
         return (task.container_spec.image,)
+    return tuple(dict.fromkeys([*container_images_of(task), *filter(None, map(image_of_mount, mounts_of(task)))]))
+
+
+def container_images_of(task: TaskSpec) -> tuple[str, ...]:
+    """Return the distinct images that a task's containers run, the main one's first."""
     return tuple(dict.fromkeys(container.image for container in containers_of(task)))
+
+
+def image_of_mount(mount: Mount) -> str:
+    """Return the image that a mount shows or seeds its volume from, or "" if it has none."""
+    return mount.source if mount.type is MountType.IMAGE else mount.seed_image
+
+
+def map_mount_images(container: ContainerSpec, change: Callable[[str], str]) -> ContainerSpec:
+    """Return the container with `change` applied to the images of its image mounts and volume seeds."""
+
+    def changed(mount: Mount) -> Mount:
+        if mount.type is MountType.IMAGE:
+            return replace(mount, source=change(mount.source))
+        return replace(mount, seed_image=change(mount.seed_image)) if mount.seed_image else mount
+
+    return replace(container, mounts=tuple(map(changed, container.mounts)))
 
 
 def mounts_of(task: TaskSpec) -> tuple[Mount, ...]:
@@ -613,6 +643,7 @@ _NEWER_VALUES: Final = {
     "MountType.TASK": SpecField(
         OPERATOR, since=3, agent="task-volumes", runtime="task_directory", label="task volumes"
     ),
+    "MountType.IMAGE": SpecField(OPERATOR, since=4, agent="image-mounts", runtime="is_image", label="image mounts"),
 }
 """Enum values that are newer than their field. The field's own declaration decides who may set them."""
 

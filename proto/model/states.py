@@ -131,6 +131,7 @@ class MountType(IntEnum):
     VOLUME = 2
     TMPFS = 3
     TASK = 4
+    IMAGE = 5
 
 
 class CompanionKind(IntEnum):

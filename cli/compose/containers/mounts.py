@@ -10,7 +10,7 @@ from msgspec import Struct
 from pyswarm.cli.compose.containers.host_settings import string_or_list
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.known_keys import BIND, MOUNT, TASK_VOLUME, TMPFS, VOLUME_OPTIONS
+from pyswarm.cli.compose.known_keys import BIND, IMAGE_MOUNT, MOUNT, TASK_VOLUME, TMPFS, VOLUME_OPTIONS
 from pyswarm.cli.compose.merge import drop_replaced
 from pyswarm.cli.compose.reader import Section, did_you_mean
 from pyswarm.cli.compose.secrets_configs import mode_of
@@ -24,12 +24,16 @@ from pyswarm.proto.model.states import MountType
 
 T = TypeVar("T")
 
+WRITABLE_KEY = "x-writable"
+SEED_KEY = "x-seed"
+
 _TYPES = {
     "bind": MountType.BIND,
     "volume": MountType.VOLUME,
     "cluster": MountType.VOLUME,
     "tmpfs": MountType.TMPFS,
     "task": MountType.TASK,
+    "image": MountType.IMAGE,
     "npipe": MountType.BIND,
 }
 _ABSOLUTE_TARGET_REMEDY = "Write SOURCE:/path/in/container."
@@ -104,7 +108,8 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
     if not _is_absolute(target):
         raise failure(mount.location, f"{mount.path} needs an absolute target", "Write target: /path/in/container.")
     tmpfs, options, bind = mount.section("tmpfs"), mount.section("volume"), mount.section("bind")
-    task = mount.section("task")
+    task, image = mount.section("task"), mount.section("image")
+    image.check_keys(IMAGE_MOUNT, warnings)
     task.check_keys(TASK_VOLUME, warnings)
     bind.check_keys(BIND, warnings)
     tmpfs.check_keys(TMPFS, warnings)
@@ -114,6 +119,7 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
         (options, MountType.TASK if mount_type is MountType.TASK else MountType.VOLUME),
         (bind, MountType.BIND),
         (task, MountType.TASK),
+        (image, MountType.IMAGE),
     ):
         if section.table.entries and mount_type is not own_type:
             raise failure(
@@ -121,6 +127,7 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
             )
     if mount_type is MountType.TMPFS and source:
         raise failure(mount.location, f"{mount.path}: a tmpfs mount cannot have a source", "Remove source.")
+    _check_image_keys(mount, mount_type)
     location = mount.location if source_node is None else source_node.location
     if isinstance(source_node, Scalar):
         _check_source(location, f"{mount.path}.source", source_node, len(source_node.text))
@@ -137,12 +144,14 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
         source=source,
         target=target,
         read_only=mount.flag("read_only"),
+        writable=mount.flag(WRITABLE_KEY),
+        seed_image=mount.text(SEED_KEY),
         tmpfs_size_bytes=tmpfs.size("size") or task.size("size"),
         in_memory=task.flag("memory"),
         no_copy=options.flag("nocopy") and mount_type is not MountType.TASK,  # a task volume always starts empty
         volume=volume,
         create_source=_creates_source(bind, warnings),
-        subpath=options.text("subpath"),
+        subpath=options.text("subpath") or image.text("subpath"),
         create_subpath=options.flag("create_subpath"),
         tmpfs_options=() if mode == _TMPFS_MODE else (f"mode={mode:o}",),
         exclusive=(is_exclusive and not mount.flag("read_only"))
@@ -154,6 +163,16 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
     return _parse_at(
         bind.location, bind.name("propagation"), partial(with_service_propagation, parsed), bind.text("propagation")
     )
+
+
+def _check_image_keys(mount: Section, mount_type: MountType) -> None:
+    if mount_type is MountType.IMAGE and mount.is_blank("source"):
+        raise failure(mount.location, f"{mount.path}: an image mount needs a source", "Write source: IMAGE.")
+    for key, own_type in ((WRITABLE_KEY, MountType.IMAGE), (SEED_KEY, MountType.VOLUME)):
+        if (node := mount.get(key)) is not None and mount_type is not own_type:
+            raise failure(
+                node.location, f"{mount.name(key)} is only valid for type: {own_type.name.lower()}", "Remove it."
+            )
 
 
 def _creates_source(bind: Section, warnings: Warnings) -> bool:
