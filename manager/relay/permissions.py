@@ -18,7 +18,7 @@ _PORT_NUMBERS: Final = range(1, 65536)
 
 
 class OperationRule(NamedTuple):
-    """Without an `audit_action`, the operation only lists processes: viewers may use it, and it is not recorded.
+    """Without an `audit_action`, the operation only lists processes or file names, and is not recorded.
 
     With `any_task`, a service with several tasks is a valid target.
     """
@@ -35,6 +35,7 @@ _RULES: Final[Mapping[str, OperationRule]] = {
     "write_files": OperationRule("task.copy-to"),
     "forward": OperationRule("task.port-forward", any_task=True),
     "top": OperationRule(),
+    "written_files": OperationRule(),
 }
 
 

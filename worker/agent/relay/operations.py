@@ -67,6 +67,9 @@ class Operations:
             case "top":
                 processes = await self._stub.TopContainer(runtime_pb2.ContainerId(id=container.id))
                 await outbox.put(pb.RelayOutput(processes=processes))
+            case "written_files":
+                files = await self._stub.ListWrittenFiles(runtime_pb2.ListWrittenFilesRequest(task_id=request.target))
+                await outbox.put_data("data", files.SerializeToString())
             case "forward":
                 await self._serve_forward(container, inputs)
             case "connect":
