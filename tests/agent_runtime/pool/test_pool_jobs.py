@@ -112,7 +112,7 @@ async def test_no_empty_volume_takes_the_place_of_data(node: PoolNode) -> None:
     with pytest.raises(FailedPrecondition, match="is not on this node"):
         await node.run(Job.CREATE, job_volume(is_conversion=True))
     node.local.create("data", {}, VolumeOrigin("cluster"))
-    with pytest.raises(FailedPrecondition, match="volume plugin `cluster`"):
+    with pytest.raises(FailedPrecondition, match="a volume plugin on this node is also named `cluster`"):
         await node.run(Job.CREATE)
     node.local.create("nfs", {}, VolumeOrigin("", {"type": "nfs"}))
     with pytest.raises(FailedPrecondition, match="cannot be converted"):

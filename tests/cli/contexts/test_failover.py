@@ -29,8 +29,8 @@ class NodeConnector(Connector):
 
     certificates: Path
 
-    async def connect(self, *, last: Address | None = None, excluded: Collection[Address] = ()) -> Connection:
-        addresses = sorted((a for a in self.context.addresses if a not in excluded), key=lambda a: a == last)
+    async def connect(self, *, try_last: Address | None = None, excluded: Collection[Address] = ()) -> Connection:
+        addresses = sorted((a for a in self.context.addresses if a not in excluded), key=lambda a: a == try_last)
         return (await self._dialer.dial_first(addresses, self.probe))[0]
 
     async def probe(self, connection: Connection) -> None:
