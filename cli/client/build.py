@@ -1,9 +1,11 @@
-"""Run a build on this node's runtime, and serve its requests for local files, secrets and SSH agents."""
+"""Run a build, and serve its requests for local files, secrets and SSH agents."""
 
 import asyncio
+import hashlib
 import os
 import stat
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator, Mapping, Sequence
+import sys
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
@@ -16,21 +18,29 @@ from pyswarm.cli.client.ssh_agent import Agent, converse
 from pyswarm.cli.settings import Settings
 from pyswarm.common.dockerfile.patterns import walk
 from pyswarm.common.rpc.client import open_unix_channel
-from pyswarm.proto.errors import Internal, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, Internal, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc
 
 _ENTRIES_PER_MESSAGE = 2000
 _QUEUE_SIZE = 8
 _NETWORK_TIMEOUT_SECONDS = 60.0
+_OPEN_FLAGS = os.O_RDONLY | sum(getattr(os, name, 0) for name in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
+"""Windows lacks the first two, and only Windows has the third."""
+
+StartCall = Callable[[AsyncIterator[pb.BuildInput]], AsyncIterable[pb.BuildOutput]]
 
 
 @dataclass(frozen=True)
 class Directory:
-    """A build context; `ignored` are the patterns of its ignore file."""
+    """A build context; `ignored` are the patterns of its ignore file.
+
+    `listing` returns the entries that match some patterns. Without it, they are read from the disk.
+    """
 
     path: Path
     ignored: Sequence[str] = ()
+    listing: Callable[[Sequence[str]], Sequence[pb.ContextEntry]] | None = None
 
 
 @dataclass(frozen=True)
@@ -55,14 +65,28 @@ def builder_of(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
 async def build_image(
     settings: Settings, request: pb.BuildRequest, offered: Offered, hear: Callable[[pb.BuildOutput], None]
 ) -> pb.BuildResult:
-    """Run a build, passing its progress messages to the callback `hear`. The call has no deadline."""
+    """Run a build on this node, passing its progress messages to the callback `hear`. The call has no deadline."""
     async with runtime_channel(settings, starts=True) as channel, AsyncExitStack() as exit_stack:
-        responder = _Responder(settings, offered, exit_stack)
-        exit_stack.callback(responder.end)
-        try:
-            return await _follow(builder_of(channel).BuildImage(responder.inputs(request)), responder, hear)
-        except ExceptionGroup as failures:
-            raise failures.exceptions[0] from None
+        lend_network = partial(_lend_network, settings, offered.network, exit_stack)
+        return await serve_build(builder_of(channel).BuildImage, request, offered, hear, lend_network=lend_network)
+
+
+async def serve_build(
+    start_call: StartCall,
+    request: pb.BuildRequest,
+    offered: Offered,
+    on_output: Callable[[pb.BuildOutput], None],
+    *,
+    lend_network: Callable[[], Awaitable[pb.BuildNetwork]] | None = None,
+) -> pb.BuildResult:
+    """Run a build over any transport. Without `lend_network`, the transport must answer the query for a network."""
+    responder = _Responder(offered, lend_network)
+    try:
+        return await _follow(start_call(responder.inputs(request)), responder, on_output)
+    except ExceptionGroup as failures:
+        raise failures.exceptions[0] from None
+    finally:
+        responder.end()
 
 
 async def _follow(
@@ -90,10 +114,9 @@ async def _follow(
 
 
 class _Responder:
-    def __init__(self, settings: Settings, offered: Offered, exit_stack: AsyncExitStack) -> None:
-        self._settings = settings
+    def __init__(self, offered: Offered, lend_network: Callable[[], Awaitable[pb.BuildNetwork]] | None) -> None:
         self._offered = offered
-        self._exit_stack = exit_stack
+        self._lend_network = lend_network
         self._answers: asyncio.Queue[pb.SessionReply | None] = asyncio.Queue(_QUEUE_SIZE)
         self._follow_ups: dict[int, asyncio.Queue[pb.SessionQuery]] = {}
 
@@ -137,8 +160,8 @@ class _Responder:
                     await send(data=self._offered.secrets[question.secret])
                 case "ssh" if question.ssh in self._offered.agents:
                     await _relay_agent(self._offered.agents[question.ssh], follow_ups, send)
-                case "network":
-                    await send(network=await self._network())
+                case "network" if self._lend_network:
+                    await send(network=await self._lend_network())
                 case _:
                     await send(missing=True)
         except (SwarmError, OSError) as error:
@@ -148,49 +171,61 @@ class _Responder:
             while not follow_ups.empty():
                 follow_ups.get_nowait()
 
-    async def _network(self) -> pb.BuildNetwork:
-        socket, remedy = self._settings.paths.worker_socket, "See `pyswarm info`, or build with --network none or host."
-        if not is_served(socket):
-            raise Unavailable(
-                "cannot provide a network for the build: this node's worker is not running", remedy=remedy
-            )
-        channel = await self._exit_stack.enter_async_context(open_unix_channel(socket))
-        stub = local_pb2_grpc.LocalNetworksStub(channel)
-        call = stub.LendNetwork(local_pb2.LendNetworkRequest(network=self._offered.network))
-        self._exit_stack.callback(call.cancel)
-        try:
-            async with asyncio.timeout(_NETWORK_TIMEOUT_SECONDS):
-                return await anext(aiter(call))
-        except (TimeoutError, StopAsyncIteration) as error:
-            raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error
+
+async def _lend_network(settings: Settings, network: str, exit_stack: AsyncExitStack) -> pb.BuildNetwork:
+    socket, remedy = settings.paths.worker_socket, "See `pyswarm info`, or build with --network none or host."
+    if not is_served(socket):
+        raise Unavailable("cannot provide a network for the build: this node's worker is not running", remedy=remedy)
+    channel = await exit_stack.enter_async_context(open_unix_channel(socket))
+    stub = local_pb2_grpc.LocalNetworksStub(channel)
+    call = stub.LendNetwork(local_pb2.LendNetworkRequest(network=network))
+    exit_stack.callback(call.cancel)
+    try:
+        async with asyncio.timeout(_NETWORK_TIMEOUT_SECONDS):
+            return await anext(aiter(call))
+    except (TimeoutError, StopAsyncIteration) as error:
+        raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error
 
 
 async def _send_files(
     directory: Directory, only: Sequence[str], follow_ups: asyncio.Queue[pb.SessionQuery], send: Callable[..., Any]
 ) -> None:
-    entries = list(_entries(directory, only))
+    entries = directory.listing(only) if directory.listing else list(list_entries(directory, only))
     for start in range(0, len(entries) + 1, _ENTRIES_PER_MESSAGE):
         await send(
             entries=entries[start : start + _ENTRIES_PER_MESSAGE], is_last=start + _ENTRIES_PER_MESSAGE > len(entries)
         )
     for number in (await follow_ups.get()).contents.entries:
-        path = directory.path / os.fsdecode(entries[number].path)
-        with os.fdopen(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", buffering=0) as file:
+        path, expected = directory.path / os.fsdecode(entries[number].path), entries[number].sha256
+        digest = hashlib.sha256()
+        with open_context_file(path) as file:
             while data := file.read(CHUNK_BYTES):
+                if expected:
+                    digest.update(data)
                 await send(entry=number, data=data)
+        if expected and digest.digest() != expected:
+            raise FailedPrecondition(f"{path} changed while it was being sent", remedy="Run the command again.")
     await send(is_last=True)
 
 
-def _entries(directory: Directory, only: Sequence[str]) -> Iterator[pb.ContextEntry]:
-    top = str(directory.path)
+def open_context_file(path: Path | str) -> BinaryIO:
+    """Open a listed file, which may have been replaced by a symlink or a FIFO since. Raises OSError."""
+    return os.fdopen(os.open(path, _OPEN_FLAGS), "rb", buffering=0)
+
+
+def list_entries(directory: Directory, only: Sequence[str]) -> Iterator[pb.ContextEntry]:
+    """Yield the entries that are not ignored and match `only`, parents first. Raises OSError, InvalidArgument."""
+    top, is_windows = str(directory.path), sys.platform == "win32"
     for path in walk(partial(_children, top), without=directory.ignored, only=only):
         info = os.lstat(f"{top}/{path}")
+        link = os.readlink(f"{top}/{path}") if stat.S_ISLNK(info.st_mode) else ""
         yield pb.ContextEntry(
             path=os.fsencode(path),
-            mode=info.st_mode,
+            # Windows has no permission bits. As with Docker, its files are executable and only the owner may write.
+            mode=info.st_mode & ~0o022 | 0o111 if is_windows else info.st_mode,
             size=info.st_size if stat.S_ISREG(info.st_mode) else 0,
             modified_ns=info.st_mtime_ns,
-            link=os.fsencode(os.readlink(f"{top}/{path}")) if stat.S_ISLNK(info.st_mode) else b"",
+            link=os.fsencode(link.replace("\\", "/") if is_windows else link),
             stamp=(info.st_ctime_ns + info.st_ino) % 2**63,
         )
 

@@ -149,13 +149,14 @@ RAW_WRITERS = {
     "cli/commands/containers/cp.py",  # an archive
     "cli/commands/containers/stats.py",  # clears the screen
     "cli/commands/containers/stdio_stream.py",  # attach and exec
-    "cli/commands/images/run_build.py",  # an archive, and the redrawn progress
+    "cli/commands/images/run_build.py",  # an archive
     "cli/commands/images/transfer.py",  # an archive
     "cli/commands/images/commit_export.py",  # an archive
     "cli/commands/shared.py",  # templates
     "cli/commands/usage.py",  # clears the screen
     "cli/commands/volumes/target_contents.py",  # a file from a backup, never to a terminal
     "cli/output.py",
+    "cli/progress/build_display.py",  # the redrawn progress
     "cli/progress/reporter.py",  # the redrawn progress
     "cli/view/logs.py",  # logs
 }

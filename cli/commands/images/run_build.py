@@ -1,10 +1,7 @@
 """Implementation of `pyswarm build`: turn the options into a request, show progress, and write the outputs."""
 
-import asyncio
 import json
 import os
-import re
-import shutil
 import sys
 import tarfile
 from collections.abc import Iterator, Sequence
@@ -21,23 +18,17 @@ from pyswarm.cli.client.build import Offered, build_image
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import CHUNK_BYTES, connect_runtime
 from pyswarm.cli.flags import build as flags
-from pyswarm.cli.output import write_raw
-from pyswarm.cli.progress.build import BuildLines
+from pyswarm.cli.progress.build_display import BuildDisplay
 from pyswarm.cli.settings import Settings
-from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.dockerfile.flags import extra_host
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.urls import repository_of
-from pyswarm.common.printable import escape_line, escape_message
 from pyswarm.common.tar_stream import TarReader
 from pyswarm.common.validation.host_settings import parse_ulimit
 from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
-
-_COLOUR = re.compile(r"\x1b\[[0-9;]*+m")
-_FRAME_SECONDS = 0.1
 
 
 @dataclass(frozen=True)
@@ -78,8 +69,7 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
     if pushes and not request.tags:
         raise InvalidArgument("cannot push an image without a tag", remedy="Add --tag REGISTRY/NAME.")
     inputs = _collect_inputs(options, request)
-    mode = "quiet" if options.quiet else options.progress
-    display = _ProgressDisplay(("tty" if sys.stderr.isatty() else "plain") if mode == "auto" else mode)
+    display = BuildDisplay("quiet" if options.quiet else options.progress)
     with ExitStack() as files:
         archives = {out: files.enter_context(_archive(out)) for out in outputs if out.destination}
         file_archives = [archive for out, archive in archives.items() if out.kind != "docker"]
@@ -191,50 +181,11 @@ def _main_context(options: BuildOptions, request: pb.BuildRequest) -> Offered:
     return Offered(directories={"": directory})
 
 
-class _ProgressDisplay:
-    """Shows build progress on standard error. `mode` is plain, tty or quiet."""
-
-    def __init__(self, mode: str) -> None:
-        self.mode = mode
-        self._lines = BuildLines()
-        self._warnings: list[str] = []
-        self._drawn_lines = 0
-
-    def update(self, output: pb.BuildOutput) -> None:
-        if output.warning:
-            self._warnings.append(f"warning: {output.warning}")
-        elif lines := self._lines.plain(output.news):
-            self.echo(lines if self.mode == "plain" else ())
-
-    def echo(self, lines: Sequence[str]) -> None:
-        if lines:
-            click.echo("\n".join(map(_plain_line, lines)), err=True)
-
-    def draw(self, *, has_ended: bool = False) -> None:
-        size = shutil.get_terminal_size() if not sys.stderr.isatty() else os.get_terminal_size(sys.stderr.fileno())
-        columns, rows = size.columns or 80, size.lines or 24
-        frame = self._lines.tty_frame(SYSTEM_CLOCK.now(), columns=columns, rows=rows, has_ended=has_ended)
-        up = f"\x1b[{self._drawn_lines}A" if self._drawn_lines else ""
-        lines = "".join(f"{escape_line(line)[: columns - 1]}\x1b[K\n" for line in frame)
-        write_raw(sys.stderr, f"{up}{lines}\x1b[J")
-        self._drawn_lines = len(frame)
-
-    def end(self) -> None:
-        if self.mode == "tty":
-            self.draw(has_ended=True)
-        self.echo([*self._warnings, *self._lines.failure_tail()])
-
-
-def _plain_line(line: str) -> str:
-    """Strip colours from a step's output, and print a progress meter's updates in sequence, not in place."""
-    return escape_message(_COLOUR.sub("", line).rstrip("\r").replace("\r", " "))
-
-
 async def _build(
     settings: Settings,
     request: pb.BuildRequest,
     inputs: Offered,
-    display: _ProgressDisplay,
+    display: BuildDisplay,
     archives: Sequence[IO[bytes]],
 ) -> pb.BuildResult:
     def on_output(output: pb.BuildOutput) -> None:
@@ -244,14 +195,7 @@ async def _build(
         else:
             display.update(output)
 
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            build_task = tasks.create_task(build_image(settings, request, inputs, on_output))
-            while display.mode == "tty" and not (await asyncio.wait([build_task], timeout=_FRAME_SECONDS))[0]:
-                display.draw()
-        return build_task.result()
-    finally:
-        display.end()
+    return await display.follow(build_image(settings, request, inputs, on_output))
 
 
 async def _save(settings: Settings, result: pb.BuildResult, archive: IO[bytes]) -> None:
@@ -260,7 +204,7 @@ async def _save(settings: Settings, result: pb.BuildResult, archive: IO[bytes]) 
             archive.write(chunk)
 
 
-async def _push(settings: Settings, names: Sequence[str], display: _ProgressDisplay) -> str:
+async def _push(settings: Settings, names: Sequence[str], display: BuildDisplay) -> str:
     digest = ""
     async with connect_runtime(settings) as runtime:
         for name in names:

@@ -1,0 +1,248 @@
+"""Find the cluster images of a project's builds, build those that are missing, and pin them in service specs."""
+
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from graphlib import CycleError, TopologicalSorter
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from pyswarm.cli.client.build import Offered
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.remote_build import RemoteBuilder, list_cluster_images
+from pyswarm.cli.flags.build import SECRET_BYTES_MAX, agents_of
+from pyswarm.cli.progress.build_display import BuildDisplay
+from pyswarm.cli.projects.build_inputs import (
+    WHOLE_CONTEXT,
+    Inputs,
+    Recipe,
+    UnexpectedRead,
+    dockerfile_name,
+    read_inputs,
+    read_recipe,
+)
+from pyswarm.cli.projects.builds import SERVICE, BuildSecret, ImageBuild, normalized_image
+from pyswarm.cli.settings import Settings
+from pyswarm.common.dockerfile.urls import IMAGE, repository_of
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, map_mount_images
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import layers_pb2, types_pb2
+
+
+@dataclass(frozen=True)
+class ImageStatus:
+    """`reference` is the pinned cluster image that was built from the same inputs, or "" if it must be built.
+
+    `bases` maps the Dockerfile's image names and named contexts to an address, or to `service:` and a build's name.
+    `inputs_digest` is provisional while such a build is missing.
+    """
+
+    recipe: Recipe
+    bases: Mapping[str, str]
+    inputs_digest: str
+    reference: str
+    is_forced: bool = False
+
+    @property
+    def build(self) -> ImageBuild:
+        return self.recipe.build
+
+
+async def find_images(
+    client: ControlClient, builds: Sequence[ImageBuild], *, rebuild: bool = False
+) -> dict[str, ImageStatus]:
+    """Return the status of each build by name, dependencies first. This changes nothing in the cluster.
+
+    With `rebuild`, every image that has a base image or a remote context counts as missing. Raises SwarmError.
+    """
+    return match_images(builds, await list_cluster_images(client) if builds else (), rebuild=rebuild)
+
+
+def match_images(
+    builds: Sequence[ImageBuild], stored: Sequence[layers_pb2.ClusterImageStatus], *, rebuild: bool = False
+) -> dict[str, ImageStatus]:
+    """Compare the builds' inputs with those of the stored images. Reads local files. Raises SwarmError."""
+    recipes = {}
+    for build in builds:
+        with _errors_located(build):
+            recipes[build.name] = read_recipe(build)
+    current = {without_digest(image.reference): image.reference for image in stored if not image.is_former}
+    bases = {name: _bases(recipe, builds, current) for name, recipe in recipes.items()}
+    statuses: dict[str, ImageStatus] = {}
+    for name in _dependencies_first(bases):
+        recipe, build = recipes[name], recipes[name].build
+        # The newest image wins, since `--build` may have made another one from the same inputs.
+        candidates = {
+            image.inputs_digest: image.reference
+            for image in sorted(stored, key=lambda image: (not image.is_former, image.pushed_at))
+            if without_digest(image.reference) == normalized_image(name)
+        }
+        addresses = _addresses(bases[name], {other: status.reference for other, status in statuses.items()})
+        with _errors_located(build):
+            digest = read_inputs(recipe, addresses).digest
+            if digest not in candidates and any(other.startswith(WHOLE_CONTEXT) for other in candidates):
+                digest = read_inputs(recipe, addresses, whole_context=True).digest
+        has_outside_inputs = bool(recipe.images or build.named_contexts) or isinstance(build.context, str)
+        is_forced = build.always_builds or (rebuild and has_outside_inputs)
+        reference = "" if is_forced else candidates.get(digest, "")
+        statuses[name] = ImageStatus(recipe, bases[name], digest, reference, is_forced)
+    return statuses
+
+
+def _bases(recipe: Recipe, builds: Sequence[ImageBuild], cluster_images: Mapping[str, str]) -> dict[str, str]:
+    build = recipe.build
+    # In `image: nginx` with `FROM nginx`, the base is the registry's image and not this build's own result.
+    own_names = {normalized_image(build.name), *build.aliases}
+    siblings = {alias: SERVICE + other.name for other in reversed(builds) for alias in other.aliases}
+    stored = {name: IMAGE + pinned for name, pinned in cluster_images.items() if name != normalized_image(build.name)}
+    replacements = stored | {alias: source for alias, source in siblings.items() if alias not in own_names}
+    bases = {image: replacements[key] for image in recipe.images if (key := normalized_image(image)) in replacements}
+    for name, source in build.named_contexts.items():
+        if isinstance(source, str):
+            image = normalized_image(source.removeprefix(IMAGE)) if source.startswith(IMAGE) else ""
+            bases[name] = replacements.get(image, source)
+    return bases
+
+
+def _dependencies_first(bases: Mapping[str, Mapping[str, str]]) -> list[str]:
+    graph = {
+        name: [source.removeprefix(SERVICE) for source in sources.values() if source.startswith(SERVICE)]
+        for name, sources in bases.items()
+    }
+    try:
+        return list(TopologicalSorter(graph).static_order())
+    except CycleError as error:
+        raise InvalidArgument(
+            f"the builds depend on each other in a cycle: {' -> '.join(error.args[1])}",
+            remedy="Change a FROM line or an entry of additional_contexts, so that one of them can be built first.",
+        ) from error
+
+
+def _addresses(bases: Mapping[str, str], references: Mapping[str, str]) -> dict[str, str]:
+    return {
+        name: IMAGE + references[source.removeprefix(SERVICE)] if source.startswith(SERVICE) else source
+        for name, source in bases.items()
+    }
+
+
+async def build_images(
+    settings: Settings,
+    client: ControlClient,
+    statuses: Mapping[str, ImageStatus],
+    *,
+    pull: bool = False,
+    no_cache: bool = False,
+    progress: str = "auto",
+) -> dict[str, str]:
+    """Build the missing images on a node, and return the pinned references of all. No service is changed.
+
+    With `pull`, a base image that cannot be pulled fails the build. `progress` is auto, plain, tty or quiet.
+    Raises SwarmError.
+    """
+    builder, references = RemoteBuilder(settings, client), dict[str, str]()
+    for name, status in statuses.items():
+        references[name] = status.reference
+        if status.reference:
+            continue
+        addresses = _addresses(status.bases, references)
+        with _errors_located(status.build):
+            # The files are read again, because they may have changed while the user looked at the plan.
+            inputs = read_inputs(status.recipe, addresses)
+            request = build_request(status.recipe, addresses, inputs)
+            request.pull, request.no_cache = pull or status.build.pull, no_cache or status.build.no_cache
+            request.pull_if_possible = status.is_forced
+            try:
+                references[name] = await _build(builder, status.build, request, inputs, progress)
+            except UnexpectedRead:
+                inputs = read_inputs(status.recipe, addresses, whole_context=True)
+                references[name] = await _build(builder, status.build, request, inputs, progress)
+    return references
+
+
+def build_request(recipe: Recipe, addresses: Mapping[str, str], inputs: Inputs) -> pb.BuildRequest:
+    build = recipe.build
+    # The node caches a context under this id. It has no local path, so that a CI job finds what a laptop has sent.
+    contexts = {name: pb.BuildContext(directory=f"{build.name} {name}".strip()) for name in inputs.directories}
+    contexts |= {name: pb.BuildContext(address=address) for name, address in addresses.items()}
+    return pb.BuildRequest(
+        context=contexts.get("") or pb.BuildContext(address=str(build.context)),
+        named_contexts={name: context for name, context in contexts.items() if name},
+        dockerfile=dockerfile_name(build, recipe.path),
+        dockerfile_text=recipe.text,
+        tags=[build.name],
+        target=build.target,
+        arguments=build.arguments,
+        labels=build.labels,
+        platform=build.platform,
+        no_cache_stages=build.no_cache_stages,
+        network=build.network,
+        extra_hosts=build.extra_hosts,
+        shm_bytes=build.shm_bytes,
+        ulimits=[types_pb2.Ulimit(name=limit.name, soft=limit.soft, hard=limit.hard) for limit in build.ulimits],
+        limits=types_pb2.Resources(memory_bytes=build.memory_bytes),
+    )
+
+
+async def _build(
+    builder: RemoteBuilder, build: ImageBuild, request: pb.BuildRequest, inputs: Inputs, progress: str
+) -> str:
+    secrets = {secret.id: value for secret in build.secrets if (value := _read_secret(secret, build)) is not None}
+    agents = agents_of(build.ssh, build.environment)
+    is_ssh_repository = repository_of(request.context.address) and not request.context.address.startswith(
+        ("http", "git:")
+    )
+    if is_ssh_repository and build.environment.get("SSH_AUTH_SOCK"):
+        agents.setdefault("default", build.environment["SSH_AUTH_SOCK"])
+    request.secrets[:], request.ssh[:] = list(secrets), list(agents)
+    offered = Offered(directories=inputs.directories, secrets=secrets, agents=agents)
+    display = BuildDisplay(progress)
+    display.echo([f"Building {build.name}"] if progress != "quiet" else ())
+    result = await display.follow(
+        builder.build(request, offered, display.update, stack=build.stack, inputs_digest=inputs.digest)
+    )
+    return result.images[0].reference
+
+
+def _read_secret(secret: BuildSecret, build: ImageBuild) -> bytes | None:
+    """Return None for a variable that is not set: the step fails only if it requires the secret."""
+    if secret.file is None:
+        value = build.environment.get(secret.variable)
+        return None if value is None else os.fsencode(value)
+    with secret.file.open("rb") as file:
+        data = file.read(SECRET_BYTES_MAX + 1)
+    if len(data) > SECRET_BYTES_MAX:
+        raise InvalidArgument(f"secret {secret.id} is larger than 500 KiB", remedy="Mount it from additional_contexts.")
+    return data
+
+
+@contextmanager
+def _errors_located(build: ImageBuild) -> Iterator[None]:
+    prefix = f"{f'{build.location}: ' if build.location else ''}failed to build {build.name}"
+    try:
+        yield
+    except SwarmError as error:
+        raise type(error)(f"{prefix}: {error.message}", remedy=error.remedy) from error
+    except OSError as error:
+        if not isinstance(error.filename, str | Path):
+            raise
+        raise FailedPrecondition(
+            f"{prefix}: cannot read {error.filename}: {error.strerror}",
+            remedy="Check that it exists and is readable. If the image does not need it, list it in .dockerignore.",
+        ) from error
+
+
+def with_images(specs: Iterable[ServiceSpec], references: Mapping[str, str]) -> tuple[ServiceSpec, ...]:
+    """Replace the names of builds by pinned references, in containers, image mounts and volume seeds."""
+    pinned = {normalized_image(name): reference for name, reference in references.items()}
+
+    def pin(image: str) -> str:
+        return pinned.get(normalized_image(image)) or image
+
+    def pin_container(container: ContainerSpec) -> ContainerSpec:
+        return map_mount_images(replace(container, image=pin(container.image)), pin)
+
+    return tuple(replace(spec, task_template=map_containers(spec.task_template, pin_container)) for spec in specs)
