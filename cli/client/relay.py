@@ -27,7 +27,7 @@ OPEN_SECONDS_MAX: Final = 60.0
 """Timeout for opening a stream. It matters only if a manager hangs: managers time out sooner, with a better error."""
 
 _QUEUED_INPUTS_MAX: Final = 4
-_OPEN_METHOD: Final = "/pyswarm.v1.Relay/Open"
+OPEN_METHOD: Final = "/pyswarm.v1.Relay/Open"
 
 
 class StreamBroken(Unavailable):
@@ -165,7 +165,7 @@ class RelayClient:
         open_on = partial(RelayStream.open, request=request)
         # A context's channel chooses among several managers.
         open_stream = getattr(self.channel, "open_stream", None)
-        return open_on(self.channel) if open_stream is None else open_stream(_OPEN_METHOD, open_on)
+        return open_on(self.channel) if open_stream is None else open_stream(OPEN_METHOD, open_on)
 
     async def top(self, target: str) -> pb.TopTaskResponse:
         stub = service_stub(self.channel, pb, "Relay")

@@ -76,6 +76,9 @@ SERVED_PORTS: Final = "served-ports"
 LOST_VOLUMES: Final = "lost-volumes"
 """The node does not create a vanished `local` volume again. No task needs this; `doctor` warns without it."""
 
+REMOTE_BUILDS: Final = "remote-builds"
+"""The agent builds and loads images for the clients of managers. No task needs this."""
+
 CLUSTER_VOLUMES: Final = "cluster-volumes"
 """The node can have a pool for cluster volumes: it has btrfs and btrfs-progs."""
 

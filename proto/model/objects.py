@@ -194,6 +194,17 @@ class Listeners(Struct, frozen=True, omit_defaults=True, gc=False):
     loopback_ports: tuple[int, ...] = ()
 
 
+class WrittenFiles(Struct, frozen=True, omit_defaults=True, gc=False):
+    """The files that a task has created, changed or deleted in its writable image mounts. They are lost with the task.
+
+    `paths` are the first few of `count`, as its containers see them. `error` is why they could not all be listed.
+    """
+
+    paths: tuple[str, ...] = ()
+    count: int = 0
+    error: str = ""
+
+
 class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
     """The target ports that an update expects a new task to serve, because the task that it replaces did.
 
@@ -214,7 +225,8 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     `node_condition` is the type of the node condition that made
     the task fail, or "" if the node was not at fault. `host_ports` are the numbers that its node chose for the
     host-mode ports without a published number, in their order. `listeners` is None if its node does not report them.
-    `reason` is the structured form of `err` or, without an error, of `message`.
+    `reason` is the structured form of `err` or, without an error, of `message`. `discarded_files` is set when a task
+    ends that has written in its image mounts.
     """
 
     state: TaskState = TaskState.NEW
@@ -228,6 +240,7 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     host_ports: tuple[int, ...] = ()
     listeners: Listeners | None = None
     reason: StateReason | None = None
+    discarded_files: WrittenFiles | None = None
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -512,6 +525,14 @@ class Config(Struct, frozen=True, omit_defaults=True, gc=False, tag="config"):
     spec: ConfigSpec = ConfigSpec()
 
 
+class Deployment(Struct, frozen=True, omit_defaults=True, gc=False):
+    """One version of a stack. `replaced_payloads` is as in `Stack`."""
+
+    services: tuple[ServiceSpec, ...] = ()
+    networks: tuple[NetworkSpec, ...] = ()
+    replaced_payloads: tuple[str, ...] = ()
+
+
 class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
     """A stack's current and previous deployment. Its id is its name, and service labels define its membership.
 
@@ -529,6 +550,13 @@ class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
     previous_networks: tuple[NetworkSpec, ...] = ()
     replaced_payloads: tuple[str, ...] = ()
     """The ids of the versions of secrets and configs that the current deployment replaced."""
+    earlier: Deployment | None = None
+    """The deployment before `previous`, and what `previous` replaced. Only set by a deploy that can be undone."""
+
+    @property
+    def rollback_specs(self) -> tuple[ServiceSpec, ...]:
+        """The specs that a rollback may restore, now or after the current deployment is undone."""
+        return self.previous if self.earlier is None else (*self.previous, *self.earlier.services)
 
 
 class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
@@ -604,6 +632,12 @@ class ClusterImage(Struct, frozen=True, omit_defaults=True, gc=False, tag="image
     former_since: float = 0.0
     architecture: str = ""
     """Empty for an image that an older manager stored."""
+    stack: str = ""
+    """The stack that owns the image. An image without one is an admin's, and everyone may use it."""
+    inputs_digest: str = ""
+    """The client's digest of what the image was built from, with which it can skip the next build."""
+    built_on: str = ""
+    """The node that built the image, and so has the build cache."""
 
 
 Object = (

@@ -16,6 +16,7 @@ from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rules.agent_features import (
     CLUSTER_VOLUMES,
     LOST_VOLUMES,
+    REMOTE_BUILDS,
     ROOT_ROTATION,
     SERVED_PORTS,
     TASK_FEATURES,
@@ -76,6 +77,7 @@ def describe_node(declared: DeclaredNode = DEFAULT_DECLARATION, data_path: DataP
         allowance=declared.allowance,
         features=(
             EXCLUSIVE_MOUNTS,
+            REMOTE_BUILDS,
             ROOT_ROTATION,
             USAGE_SAMPLES,
             VOLUME_JOBS,
