@@ -1,15 +1,13 @@
 """`--with-registry-auth`: find the user's logins for the images of services, to be stored with them."""
 
-import os
 from collections.abc import Sequence
-from pathlib import Path
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.registry_logins import find_callers_login
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.stored_logins import LOGIN_NOT_STORED, StoredLogins
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.model.spec import ServiceSpec, images_of
 
@@ -32,18 +30,4 @@ async def logins_to_send(settings: Settings, client: ControlClient, specs: Seque
 
 
 async def _find(settings: Settings, registry: str) -> Login:
-    """Return this node's login, or else the one from the user's `docker login`."""
-    from pyswarm.common.node.login_lookup import find_login, load_logins
-
-    docker_directory = Path(os.environ.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker"))
-    # A context may point to a different cluster, which must not receive this node's logins.
-    node_files = [settings.paths.registry_logins] if settings.context is None else []
-    for file in (*node_files, docker_directory / "config.json"):
-        if not os.access(file, os.R_OK):
-            continue  # only root may read the node's logins
-        try:
-            if (login := await find_login(load_logins(file), registry)) != ANONYMOUS:
-                return login
-        except SwarmError as error:
-            echo_warnings([error.message])
-    return ANONYMOUS
+    return await find_callers_login(settings, registry, warn=lambda message: echo_warnings([message]))
