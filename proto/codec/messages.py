@@ -11,6 +11,8 @@ every sub-message.
 
 A release cannot decode a message with an enum value that it does not know, so one such value would break all its
 listings. New values are therefore never added to a released protobuf enum: see FLAGGED_VALUES.
+
+`PortConfig.host_ip` has no protobuf field. It is sent as a part of the protocol: see `PortConfig.bound_protocol`.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,7 +30,7 @@ from msgspec.structs import FieldInfo
 from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.objects import Cluster, ExternalCA, Node, NodeStatus, RootCA, RootRotation, Service, Task
-from pyswarm.proto.model.spec import Mount, SecretSpec, UpdateConfig
+from pyswarm.proto.model.spec import Mount, PortConfig, SecretSpec, UpdateConfig, split_bound_protocol
 from pyswarm.proto.model.states import FailureAction, MountType
 from pyswarm.proto.model.users import Invitation
 from pyswarm.proto.model.volumes import BackupTarget
@@ -142,7 +144,7 @@ def sent_values(enum: type[IntEnum]) -> list[IntEnum]:
 
 @cache
 def _sent_fields(record_class: type[Struct]) -> tuple[FieldInfo, ...]:
-    hidden = NOT_SENT.get(record_class, frozenset())
+    hidden = {"host_ip"} if record_class is PortConfig else NOT_SENT.get(record_class, frozenset())
     return tuple(f for f in plain_fields(record_class) if f.name not in hidden)
 
 
@@ -203,7 +205,7 @@ def _encoder(record_class: type[Struct]) -> Callable[[Struct], dict[str, Any]]:
     """Return a function from a record to the keyword arguments of its message."""
     fields = _sent_fields(record_class)
     names = tuple(f.name for f in fields)
-    read = _reader(names)
+    read = _reader(tuple("bound_protocol" if (record_class, n) == (PortConfig, "protocol") else n for n in names))
     converters = tuple((f.name, e) for f in fields if (e := _field_encoder(f.type)) is not None)
 
     def encode(record: Struct) -> dict[str, Any]:
@@ -260,6 +262,8 @@ def _decoder(record_class: type[Struct]) -> _Decoder:
         values = dict(zip(names, read(message), strict=True))
         for name, convert in converters:
             values[name] = convert(message)
+        if record_class is PortConfig:
+            values["protocol"], values["host_ip"] = split_bound_protocol(values["protocol"])
         return record_class(**values)
 
     return decode

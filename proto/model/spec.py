@@ -107,6 +107,10 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
         str, SpecField(OPERATOR, since=4, agent="volume-seeds", runtime="seed_image", guarded=False)
     ] = ""
     """The image whose files a `local` volume gets if it is created for this mount. Changing it restarts no task."""
+    single_node: Annotated[
+        bool, SpecField(OPERATOR, since=4, agent="single-node-volumes", label="single-node volumes")
+    ] = False
+    """The `local` volume has one copy in the cluster: all tasks with such a mount of it run on the same node."""
 
 
 PIPE_PREFIX = "\\\\.\\pipe\\"
@@ -588,13 +592,33 @@ class MoveConfig(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class PortConfig(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`published_port` 0 asks the allocator for one."""
+    """`published_port` 0 asks the allocator for one.
+
+    `host_ip` is an address in 127.0.0.0/8 for a port that only the nodes' own processes may reach, and otherwise empty.
+    """
 
     name: Ordinary[str] = ""
     protocol: Ordinary[str] = "tcp"
     target_port: Ordinary[int] = 0
     published_port: ByValue[int] = 0
     publish_mode: Ordinary[PublishMode] = PublishMode.INGRESS
+    host_ip: Annotated[str, SpecField(OPERATOR, since=4, guarded=False)] = ""
+    """It needs no guard: an older client keeps it, as a part of `bound_protocol`."""
+
+    @property
+    def bound_protocol(self) -> str:
+        """The protocol with `host_ip`, if there is one: "tcp@127.0.0.1". Other programs get the port in this form.
+
+        An older version would drop a separate field, and so open the port to the network. It either passes an unknown
+        protocol on unchanged or refuses it.
+        """
+        return f"{self.protocol}@{self.host_ip}" if self.host_ip else self.protocol
+
+
+def split_bound_protocol(bound_protocol: str) -> tuple[str, str]:
+    """Return the protocol and the address in `PortConfig.bound_protocol`. A malformed text is all protocol."""
+    protocol, _, host_ip = bound_protocol.partition("@")
+    return (protocol, host_ip) if host_ip else (bound_protocol, "")
 
 
 class EndpointSpec(Struct, frozen=True, omit_defaults=True, gc=False):
