@@ -1,10 +1,15 @@
-"""Records that combine the managers' responses for display (pure)."""
+"""Records that combine the managers' responses for display, and the request to deploy a stack (pure)."""
+
+from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
+from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.network_views import NetworkViewUpdate
+from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 
 
 class ServiceRow(Struct, frozen=True):
@@ -62,3 +67,31 @@ class StackChange(Struct, frozen=True):
     name: str
     action: str
     kind: str = "service"
+
+
+class StackDeploy(Struct, frozen=True):
+    """A request to deploy a stack. `ApplyStackRequest` in control.proto describes the fields."""
+
+    name: str
+    services: Sequence[ServiceSpec]
+    secrets: Sequence[SecretSpec] = ()
+    configs: Sequence[ConfigSpec] = ()
+    networks: Sequence[NetworkSpec] = ()
+    leaves_networks: bool = False
+    policy: ContentPolicy = REFUSE_CHANGES
+    prune: bool = False
+    logins: Mapping[str, Login] = {}
+    retained_services: frozenset[str] = frozenset()
+    recreated_services: frozenset[str] = frozenset()
+    unchanged_since: int = 0
+    is_undoable: bool = False
+    amends: bool = False
+
+
+class StackResult(Struct, frozen=True):
+    """`version` is the store's version after the deploy. `is_recorded` is true if the stack has a new deployment."""
+
+    changes: tuple[StackChange, ...]
+    warnings: tuple[str, ...]
+    version: int
+    is_recorded: bool

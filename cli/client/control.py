@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm.cli.client.local_manager import check_local_manager
 from pyswarm.cli.client.older_managers import explaining_unknown_stack_fields, requiring_upgraded_managers
-from pyswarm.cli.records import ServiceRow, StackChange, TaskList
+from pyswarm.cli.records import ServiceRow, StackChange, StackDeploy, StackResult, TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
@@ -249,12 +249,16 @@ class ControlClient:
         logins: Mapping[str, Login] | None = None,
     ) -> tuple[list[StackChange], Sequence[str]]:
         """Return the changes and the managers' warnings."""
-        request = _apply_request(name, services, secrets, configs, networks, policy, prune)
-        request.leaves_networks = leaves_networks
-        request.MergeFrom(pb.ApplyStackRequest(logins=_login_messages(logins)))
-        with explaining_unknown_stack_fields(name):
-            response = await self._stub.ApplyStack(request, timeout=CALL_TIMEOUT_SECONDS)
-        return [StackChange(c.id, c.name, c.action, c.kind) for c in response.changes], tuple(response.warnings)
+        deploy = StackDeploy(name, services, secrets, configs, networks, leaves_networks, policy, prune, logins or {})
+        result = await self.deploy_stack(deploy)
+        return list(result.changes), result.warnings
+
+    async def deploy_stack(self, deploy: StackDeploy) -> StackResult:
+        """Like `apply_stack`, with all options and the full result."""
+        with explaining_unknown_stack_fields(deploy.name):
+            response = await self._stub.ApplyStack(_apply_request(deploy), timeout=CALL_TIMEOUT_SECONDS)
+        changes = tuple(StackChange(c.id, c.name, c.action, c.kind) for c in response.changes)
+        return StackResult(changes, tuple(response.warnings), response.version, response.is_recorded)
 
     async def plan_stack(
         self,
@@ -269,13 +273,18 @@ class ControlClient:
         prune: bool,
     ) -> pb.StackPlan:
         """Return what `apply_stack` would do."""
-        request = _apply_request(name, services, secrets, configs, networks, policy, prune)
-        request.leaves_networks = leaves_networks
-        with explaining_unknown_stack_fields(name):
-            return await self._stub.PlanStack(request, timeout=CALL_TIMEOUT_SECONDS)
+        deploy = StackDeploy(name, services, secrets, configs, networks, leaves_networks, policy, prune)
+        return await self.plan_deploy(deploy)
 
-    async def rollback_stack(self, name: str) -> list[StackChange]:
-        response = await self._stub.RollbackStack(pb.RollbackStackRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
+    async def plan_deploy(self, deploy: StackDeploy) -> pb.StackPlan:
+        """Return what `deploy_stack` would do."""
+        with explaining_unknown_stack_fields(deploy.name):
+            return await self._stub.PlanStack(_apply_request(deploy), timeout=CALL_TIMEOUT_SECONDS)
+
+    async def rollback_stack(self, name: str, *, undo: bool = False, unchanged_since: int = 0) -> list[StackChange]:
+        """`RollbackStackRequest` describes the options."""
+        request = pb.RollbackStackRequest(name=name, undo=undo, unchanged_since=unchanged_since)
+        response = await self._stub.RollbackStack(request, timeout=CALL_TIMEOUT_SECONDS)
         return [StackChange(change.id, change.name, change.action, change.kind) for change in response.changes]
 
     async def remove_stack(self, name: str) -> list[StackChange]:
@@ -351,25 +360,24 @@ def _requiring_login_support() -> AbstractContextManager[None]:
     return requiring_upgraded_managers("the cluster cannot store registry logins until all managers are upgraded")
 
 
-def _apply_request(
-    name: str,
-    services: Sequence[ServiceSpec],
-    secrets: Sequence[SecretSpec],
-    configs: Sequence[ConfigSpec],
-    networks: Sequence[NetworkSpec],
-    policy: ContentPolicy,
-    prune: bool,
-) -> pb.ApplyStackRequest:
+def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
     return pb.ApplyStackRequest(
-        name=name,
-        services=[to_message(spec, types_pb2.ServiceSpec) for spec in services],
-        secrets=[pb.NewSecret(spec=to_message(s, types_pb2.SecretSpec), data=s.data) for s in secrets],
-        configs=[to_message(spec, types_pb2.ConfigSpec) for spec in configs],
-        networks=[to_message(spec, types_pb2.NetworkSpec) for spec in networks],
-        kept_secrets=sorted(policy.kept_secrets),
-        rotated_secrets=sorted(policy.rotated_secrets),
-        rotates_configs=policy.rotates_configs and bool(configs),
-        prune=prune,
+        name=deploy.name,
+        services=[to_message(spec, types_pb2.ServiceSpec) for spec in deploy.services],
+        secrets=[pb.NewSecret(spec=to_message(s, types_pb2.SecretSpec), data=s.data) for s in deploy.secrets],
+        configs=[to_message(spec, types_pb2.ConfigSpec) for spec in deploy.configs],
+        networks=[to_message(spec, types_pb2.NetworkSpec) for spec in deploy.networks],
+        leaves_networks=deploy.leaves_networks,
+        kept_secrets=sorted(deploy.policy.kept_secrets),
+        rotated_secrets=sorted(deploy.policy.rotated_secrets),
+        rotates_configs=deploy.policy.rotates_configs and bool(deploy.configs),
+        prune=deploy.prune,
+        logins=_login_messages(deploy.logins),
+        retained_services=sorted(deploy.retained_services),
+        recreated_services=sorted(deploy.recreated_services),
+        unchanged_since=deploy.unchanged_since,
+        is_undoable=deploy.is_undoable,
+        amends=deploy.amends,
     )
 
 

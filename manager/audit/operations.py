@@ -58,7 +58,7 @@ _DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "scale", "owner",
 
 _UNLISTED_FIELDS: Final = frozenset(
     {"version", "updated_at", "previous_spec", "spec_version", "as_sent", "availability_since", "update_status"}
-    | {"services", "networks", "previous", "previous_networks", "deploys", "virtual_addresses"}
+    | {"services", "networks", "previous", "previous_networks", "earlier", "deploys", "virtual_addresses"}
 )
 """Bookkeeping of stored objects, such as a stack's copy of its services."""
 

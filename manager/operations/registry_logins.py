@@ -90,7 +90,7 @@ def _images_of(snapshot: Snapshot, service: Service) -> set[str]:
     """Return the images that a service may still pull: now, for tasks of an earlier revision, or after a rollback."""
     specs = [service.spec] if service.previous_spec is None else [service.spec, service.previous_spec]
     if (stack := snapshot.stack(service.stack)) is not None:
-        specs += [spec for spec in (*stack.services, *stack.previous) if spec.name == service.spec.name]
+        specs += [spec for spec in (*stack.services, *stack.rollback_specs) if spec.name == service.spec.name]
     templates = [spec.task_template for spec in specs]
     live = {task.revision_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
     templates += [revision.task_template for revision in filter(None, map(snapshot.revision, live))]

@@ -75,12 +75,17 @@ def apply_payloads(
 def restore_payloads(snapshot: Snapshot, replaced_ids: Iterable[str], *, new_id: NewId) -> Iterator[PayloadStep]:
     """Yield new versions with the content of those that a deploy replaced.
 
-    A version that has been rotated again since is skipped: its old content may have leaked.
+    A version that has been rotated again since is skipped: its old content may have leaked. A deploy that failed and
+    was undone does not count as a rotation.
     """
     for id in replaced_ids:
         old = snapshot.secret(id) or snapshot.config(id)
-        if old is not None and version_number(newest := versions_of(snapshot, old)[-1]) == version_number(old) + 1:
-            yield _rotation(newest, old.spec.data, new_id)
+        if old is None:
+            continue
+        versions = versions_of(snapshot, old)
+        successor = next((item for item in versions if version_number(item) == version_number(old) + 1), None)
+        if successor is not None and successor.spec.data == versions[-1].spec.data:
+            yield _rotation(versions[-1], old.spec.data, new_id)
 
 
 def prune_replaced(snapshot: Snapshot, steps: Sequence[PayloadStep]) -> list[Change]:

@@ -2,7 +2,7 @@
 
 A stack is changed by one plan, and so atomically. Its current and its previous deployment are stored: a rollback
 deploys the previous one, restores services that were removed and removes those that were new. Its networks are created
-and removed in the same plan (stack_networks.py), so no service ever lacks one.
+and removed in the same plan (stack_networks.py), so no service ever lacks one. stack_history.py keeps the record.
 """
 
 from collections.abc import Collection, Sequence
@@ -31,6 +31,7 @@ from pyswarm.manager.operations.services import (
     new_service,
     removed_service,
 )
+from pyswarm.manager.operations.stack_history import after_deploy, after_undo, with_retained
 from pyswarm.manager.operations.stack_networks import (
     apply_networks,
     check_no_implicit_detach,
@@ -54,7 +55,7 @@ from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import NetworkSpec
-from pyswarm.proto.model.objects import STACK_LABEL, Service, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, Deployment, Service, Stack
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import TaskState
 
@@ -73,6 +74,17 @@ class StackChange(Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
+class DeployOptions(Struct, frozen=True):
+    """What `pyswarm up` adds to a deploy. `ApplyStackRequest` describes the fields; services have their full names."""
+
+    retained_services: frozenset[str] = frozenset()
+    recreated_services: frozenset[str] = frozenset()
+    is_undoable: bool = False
+    amends: bool = False
+
+
+_NO_OPTIONS = DeployOptions()
+
 StackDecision = tuple[Plan, tuple[StackChange, ...]]
 
 
@@ -86,6 +98,7 @@ def apply_stack(
     networks: Sequence[NetworkSpec] = (),
     leaves_networks: bool = True,
     prune: bool,
+    options: DeployOptions = _NO_OPTIONS,
     new_id: NewId,
 ) -> StackDecision:
     """Create, update and (with `prune`) remove services so that the stack matches `specs`.
@@ -104,22 +117,35 @@ def apply_stack(
     specs = [_with_stable_platforms(snapshot, spec) for spec in specs]
     if not leaves_networks:
         check_no_implicit_detach(snapshot, name, specs)
-    desired = {spec.name.casefold() for spec in specs}
+    desired = {service_name.casefold() for service_name in (*(spec.name for spec in specs), *options.retained_services)}
     to_remove = (
         [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in desired] if prune else []
     )
     steps = apply_payloads(snapshot, payloads, policy, new_id=new_id)
-    changes, outcome, view = _plan_deploy(snapshot, name, specs, steps, networks, to_remove=to_remove, new_id=new_id)
+    changes, outcome, view = _plan_deploy(
+        snapshot, name, specs, steps, networks, to_remove=to_remove, recreated=options.recreated_services, new_id=new_id
+    )
     if prune:
         network_names = _names_of(networks)
         obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() not in network_names]
         _add_network_steps(drop_networks(view, obsolete), changes, outcome)
-    changes += _record_and_prune(view, name, tuple(specs), tuple(networks), steps)
+    stack = snapshot.stack(name)
+    deployment = Deployment(tuple(specs), tuple(networks), _replaced_ids(steps))
+    record = after_deploy(
+        stack,
+        name,
+        with_retained(stack, deployment, options.retained_services),
+        is_undoable=options.is_undoable and can_store(snapshot, "Stack.earlier"),
+        amends=options.amends,
+    )
+    changes += _record_and_prune(view, record, steps)
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
 
 
-def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDecision:
+def rollback_stack(snapshot: Snapshot, name: str, *, undo: bool = False, new_id: NewId) -> StackDecision:
     """Roll the stack back to before its last deploy. A second rollback undoes the first.
+
+    With `undo`, an undoable deploy is forgotten instead, and a second rollback goes further back.
 
     Raises NotFound for an unknown stack, and FailedPrecondition if there is no previous deploy.
     """
@@ -145,7 +171,11 @@ def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDeci
     added = _names_of(stack.networks) - _names_of(stack.previous_networks)
     obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() in added]
     _add_network_steps(drop_networks(view, obsolete), changes, outcome)
-    changes += _record_and_prune(view, name, stack.previous, stack.previous_networks, steps)
+    if undo and stack.earlier is not None:
+        changes.append(Update(after_undo(stack)))  # old versions stay: `restore_payloads` compares their content
+    else:
+        deployment = Deployment(stack.previous, stack.previous_networks, _replaced_ids(steps))
+        changes += _record_and_prune(view, after_deploy(stack, name, deployment), steps)
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was rolled back"), tuple(outcome)
 
 
@@ -207,6 +237,7 @@ def _plan_deploy(
     networks: Sequence[NetworkSpec],
     *,
     to_remove: Collection[Service],
+    recreated: Collection[str] = (),
     new_id: NewId,
 ) -> tuple[list[Change], list[StackChange], Snapshot]:
     """Return the changes, the outcome to show to the user, and the resulting snapshot."""
@@ -231,7 +262,9 @@ def _plan_deploy(
     changes += proxy_network
     keeps_proxy = has_routes_after(view, specs)
     for requested in _port_releasers_first(snapshot, specs):
-        step, stack_change = _service_step(view, name, requested, new_id, keeps_proxy=keeps_proxy)
+        step, stack_change = _service_step(
+            view, name, requested, new_id, keeps_proxy=keeps_proxy, recreates=requested.name in recreated
+        )
         changes += step
         outcome.append(stack_change)
         view = view.with_changes(step, version=snapshot.version + 1)
@@ -268,7 +301,7 @@ def _names_of(networks: Sequence[NetworkSpec]) -> set[str]:
 
 
 def _service_step(
-    view: Snapshot, name: str, requested: ServiceSpec, new_id: NewId, *, keeps_proxy: bool
+    view: Snapshot, name: str, requested: ServiceSpec, new_id: NewId, *, keeps_proxy: bool, recreates: bool
 ) -> tuple[tuple[Change, ...], StackChange]:
     if requested.labels.get(STACK_LABEL) != name:
         raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}, {STACK_LABEL}")
@@ -283,7 +316,7 @@ def _service_step(
             f"a service called {spec.name} already exists and belongs to {owner}",
             remedy="Choose another name for the service or the stack.",
         )
-    spec = _with_force_update(spec, existing.spec.task_template.force_update)
+    spec = _with_force_update(spec, existing.spec.task_template.force_update + recreates)
     if keeps_proxy:
         spec = with_proxy_network_kept(existing, spec)
     if existing.spec == spec:
@@ -311,32 +344,14 @@ def _with_force_update(spec: ServiceSpec, force_update: int) -> ServiceSpec:
     return replace(spec, task_template=replace(spec.task_template, force_update=force_update))
 
 
-def _record_and_prune(
-    view: Snapshot,
-    name: str,
-    specs: tuple[ServiceSpec, ...],
-    networks: tuple[NetworkSpec, ...],
-    steps: Sequence[PayloadStep],
-) -> list[Change]:
-    """Record the deployment, and remove the old versions of secrets and configs that it makes unnecessary."""
-    replaced = tuple(step.replaced.id for step in steps if step.replaced is not None)
-    record = _record_deployment(view.stack(name), name, specs, networks, replaced)
-    if not replaced:
-        return record
-    return [*record, *prune_replaced(view.with_changes(record, version=view.version), steps)]
+def _replaced_ids(steps: Sequence[PayloadStep]) -> tuple[str, ...]:
+    return tuple(step.replaced.id for step in steps if step.replaced is not None)
 
 
-def _record_deployment(
-    stack: Stack | None,
-    name: str,
-    specs: tuple[ServiceSpec, ...],
-    networks: tuple[NetworkSpec, ...],
-    replaced: tuple[str, ...],
-) -> list[Change]:
-    """Store the stack's specs as requested, unresolved: references are resolved again when it is redeployed."""
-    if stack is None:
-        return [Create(Stack(id=name, services=specs, networks=networks))]
-    if (stack.services, stack.networks) == (specs, networks) and not replaced:
-        return []
-    before = replace(stack, previous=stack.services, previous_networks=stack.networks, replaced_payloads=replaced)
-    return [Update(replace(before, services=specs, networks=networks, deploys=stack.deploys + 1))]
+def _record_and_prune(view: Snapshot, record: Stack, steps: Sequence[PayloadStep]) -> list[Change]:
+    """Store the stack's record, and remove the old versions of secrets and configs that it makes unnecessary."""
+    stored = view.stack(record.id)
+    changes: list[Change] = [Create(record)] if stored is None else [] if record == stored else [Update(record)]
+    if not _replaced_ids(steps):
+        return changes
+    return [*changes, *prune_replaced(view.with_changes(changes, version=view.version), steps)]

@@ -63,9 +63,10 @@ def references_in(snapshot: Snapshot, holder: Object, kind: Referent) -> Iterato
     current, rollback = Dependent(holder, Need.NOW), Dependent(holder, Need.ROLLBACK)
     match holder, kind:
         case Stack() as stack, "secret" | "config":
-            yield from (Reference(rollback, id) for id in stack.replaced_payloads)
+            earlier_ids = stack.earlier.replaced_payloads if stack.earlier else ()
+            yield from (Reference(rollback, id) for id in (*stack.replaced_payloads, *earlier_ids))
         case Stack() as stack, "network":
-            for spec in (*stack.networks, *stack.previous_networks):
+            for spec in (*stack.networks, *stack.previous_networks, *(stack.earlier.networks if stack.earlier else ())):
                 yield from (Reference(rollback, name=name) for name in (spec.name, spec.config_from) if name)
         case BackupTarget() as target, "secret" if target.credentials_secret:
             yield Reference(current, name=target.credentials_secret)
@@ -107,7 +108,7 @@ def _specs_in(snapshot: Snapshot, holder: Object) -> Iterator[Dependent]:
                 yield Dependent(holder, Need.ROLLBACK, holder.previous_spec)
         case Stack():
             # The next deploy makes the current specs the previous ones.
-            yield from (Dependent(holder, Need.ROLLBACK, spec) for spec in (*holder.services, *holder.previous))
+            yield from (Dependent(holder, Need.ROLLBACK, spec) for spec in (*holder.services, *holder.rollback_specs))
         case Revision():
             yield Dependent(holder, Need.TASK, spec_of_revision(snapshot, holder))
 

@@ -20,10 +20,11 @@ from pyswarm.cli.commands.stacks.compose_files import (
     relative_reader,
 )
 from pyswarm.cli.commands.stacks.inputs import TRANSLATED_HEADER, Inputs, input_options, parse_sources, read_sources
-from pyswarm.cli.commands.stacks.networks import leaves_networks, without_implied_network_on_windows
+from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import (
     StackRequest,
     adapt_to_cluster,
+    deploy_of,
     explaining_refusals,
     policy_of,
     read_request,
@@ -118,21 +119,12 @@ async def _deploy(
         ids = {row.service.spec.name: row.service.id for row in rows}
         goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
         policy = await policy_of(client, request)
+        stack_deploy = deploy_of(request, services, networks=parsed.networks, rows=rows, policy=policy, prune=prune)
         with explaining_refusals(request, policy):
-            changes, warnings = await client.apply_stack(
-                name,
-                services,
-                secrets=request.secrets,
-                configs=request.configs,
-                policy=policy,
-                networks=parsed.networks,
-                leaves_networks=leaves_networks(services, rows),
-                prune=prune,
-                logins=logins,
-            )
-        echo_warnings(warnings)
-        echo_changes(changes)
-        written = [c for c in changes if c.kind == "service" and c.action != "removed"]
+            result = await client.deploy_stack(replace(stack_deploy, logins=logins))
+        echo_warnings(result.warnings)
+        echo_changes(result.changes)
+        written = [c for c in result.changes if c.kind == "service" and c.action != "removed"]
         goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in written]
         if request.is_from_manifests:
             goals = [replace(goal, tolerates_crashes=True) for goal in goals]

@@ -17,9 +17,10 @@ from pyswarm.cli.commands.stacks.compose_files import (
     prune_option,
 )
 from pyswarm.cli.commands.stacks.inputs import Inputs, input_options
-from pyswarm.cli.commands.stacks.networks import leaves_networks, without_implied_network_on_windows
+from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import (
     adapt_to_cluster,
+    deploy_of,
     explaining_refusals,
     policy_of,
     read_request,
@@ -63,17 +64,9 @@ def plan(
             services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve_image, dry_run=True)
             services = without_implied_network_on_windows(services, parsed)
             policy = await policy_of(client, request)
+            deploy = deploy_of(request, services, networks=parsed.networks, rows=rows, policy=policy, prune=prune)
             with explaining_refusals(request, policy):
-                planned = await client.plan_stack(
-                    name,
-                    services,
-                    secrets=request.secrets,
-                    configs=request.configs,
-                    policy=policy,
-                    networks=parsed.networks,
-                    leaves_networks=leaves_networks(services, rows),
-                    prune=prune,
-                )
+                planned = await client.plan_deploy(deploy)
             planned.warnings.extend(await unmet_needs(client, services))
             return planned
 

@@ -1,4 +1,4 @@
-"""Build the request that `stack deploy` sends, and that `stack plan` evaluates."""
+"""Build the request that `stack deploy` and `up` send, and that `stack plan` evaluates."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -13,14 +13,15 @@ from pyswarm.cli.client.requirements import passed_over
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
 from pyswarm.cli.commands.stacks.inputs import Inputs, is_translated, parse_sources, read_sources
-from pyswarm.cli.commands.stacks.networks import adapt_networks
+from pyswarm.cli.commands.stacks.networks import adapt_networks, leaves_networks
 from pyswarm.cli.compose import StackFile
 from pyswarm.cli.compose.document import failure
 from pyswarm.cli.compose.refusals import locating_refusals
-from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.records import ServiceRow, StackDeploy
 from pyswarm.common.specs.content_policy import ContentPolicy, content_policy
 from pyswarm.common.specs.formerly_ignored import loses_profile, parts_of, without
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Reason, SwarmError
+from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 
 
@@ -66,6 +67,28 @@ async def adapt_to_cluster(client: ControlClient, request: StackRequest, rows: S
         return replace(parsed, on_default_network=frozenset(spec.name for spec in parsed.services))
     # Privileges are left out only for Compose files, which earlier versions deployed without them.
     return await adapt_to_node_policies(client, parsed)
+
+
+def deploy_of(
+    request: StackRequest,
+    services: Sequence[ServiceSpec],
+    *,
+    networks: Sequence[NetworkSpec],
+    rows: Sequence[ServiceRow],
+    policy: ContentPolicy,
+    prune: bool,
+) -> StackDeploy:
+    """Return what to send to the managers. `services` and `networks` are adapted to the cluster, with pinned images."""
+    return StackDeploy(
+        request.name,
+        services,
+        secrets=request.secrets,
+        configs=request.configs,
+        networks=networks,
+        leaves_networks=leaves_networks(services, rows),
+        policy=policy,
+        prune=prune,
+    )
 
 
 def _check_restricted_ports(parsed: StackFile, rows: Sequence[ServiceRow]) -> None:

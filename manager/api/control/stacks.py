@@ -20,18 +20,26 @@ from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.operations.registry_logins import with_service_logins
-from pyswarm.manager.operations.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.operations.stack_history import check_unchanged_since
+from pyswarm.manager.operations.stacks import (
+    DeployOptions,
+    StackChange,
+    StackDecision,
+    apply_stack,
+    remove_stack,
+    rollback_stack,
+)
 from pyswarm.manager.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.routes.ownership import check_callers_changes
 from pyswarm.manager.routes.writes import as_requested
-from pyswarm.manager.store.changes import Plan
+from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.networks import NetworkSpec
-from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.objects import STACK_LABEL, Stack
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -49,8 +57,12 @@ class StackMethods:
         return await self._write(await self._validated_decision(request))
 
     async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
-        name, new_id = request.name, self._entropy.new_id
-        return await self._write(lambda snapshot: rollback_stack(_if_visible(snapshot, name), name, new_id=new_id))
+        def decide(snapshot: Snapshot) -> StackDecision:
+            visible = _if_visible(snapshot, request.name)
+            check_unchanged_since(visible, request.name, request.unchanged_since)
+            return rollback_stack(visible, request.name, undo=request.undo, new_id=self._entropy.new_id)
+
+        return await self._write(decide)
 
     async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
         removed = await self._write(lambda snapshot: remove_stack(_if_visible(snapshot, request.name), request.name))
@@ -86,6 +98,12 @@ class StackMethods:
         policy = ContentPolicy(
             frozenset(request.kept_secrets), frozenset(request.rotated_secrets), request.rotates_configs
         )
+        options = DeployOptions(
+            retained_services=frozenset(request.retained_services),
+            recreated_services=frozenset(request.recreated_services),
+            is_undoable=request.is_undoable,
+            amends=request.amends,
+        )
         rights = caller_rights()
         labelled = [replace(spec, labels={**spec.labels, STACK_LABEL: request.name}) for spec in networks]
 
@@ -93,6 +111,7 @@ class StackMethods:
             check_stack_request(rights, request.name)
             check_request(rights, snapshot, (*specs, *payloads, *labelled))
             check_new_stack(snapshot, request.name)
+            check_unchanged_since(snapshot, request.name, request.unchanged_since)
             plan, outcome = apply_stack(
                 snapshot,
                 request.name,
@@ -102,6 +121,7 @@ class StackMethods:
                 networks=networks,
                 leaves_networks=request.leaves_networks,
                 prune=request.prune,
+                options=options,
                 new_id=self._entropy.new_id,
             )
             if any(spec.endpoint_spec.routes for spec in specs):
@@ -116,17 +136,19 @@ class StackMethods:
 
     async def _write(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
         outcome: Sequence[StackChange] = ()
+        is_recorded = False
 
         def decide_plan(snapshot: Snapshot) -> Plan:
-            nonlocal outcome
+            nonlocal outcome, is_recorded
             plan, outcome = decide(snapshot)
+            is_recorded = any(isinstance(c, Create | Update) and isinstance(c.object, Stack) for c in plan.changes)
             return plan
 
         async with self._writer.serialized():
             with caller_rights().masking_errors():
                 version, _ = await self._writer.update(decide_plan)
         return pb.ApplyStackResponse(
-            changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome)
+            changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome), is_recorded=is_recorded
         )
 
 

@@ -26,6 +26,7 @@ REFERENCES = {
     "BackupTarget.credentials_secret": "secret",
     "ConfigReference.config_id": "config",
     "ConfigReference.config_name": "config",
+    "Deployment.replaced_payloads": "secret",
     "HostCertificate.secret_id": "secret",
     "Mount.source": "volume",
     "NetworkReference.network_id": "network",
