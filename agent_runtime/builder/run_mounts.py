@@ -9,12 +9,13 @@ from pathlib import Path
 from pyswarm.agent_runtime.builder.directories import fill
 from pyswarm.agent_runtime.builder.environment import BuildEnvironment
 from pyswarm.agent_runtime.builder.files.selection import digest_of, select_mounted
-from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, Tree, opened, overlay, submount
+from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, Tree, opened, overlay
 from pyswarm.agent_runtime.builder.plan.steps import ResolvedMount, Run
 from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_directory
+from pyswarm.agent_runtime.kernel.submounts import submount
 from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.flags import RunMount

@@ -12,8 +12,9 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.files.trees import chown_to_root, in_private_mount_namespace
+from pyswarm.agent_runtime.builder.files.trees import chown_to_root
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.submounts import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel.syscalls import mount
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion

@@ -2,23 +2,20 @@
 
 import os
 import stat
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes
-from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unshare
+from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.common.dockerfile.patterns import walk
-
-T = TypeVar("T")
 
 IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
@@ -56,33 +53,6 @@ def opened(tree: Tree, scratch: Path) -> Iterator[int]:
     top = overlay(tree.layers, scratch) if tree.is_overlay else os.open(tree.layers[0], DIRECTORY)
     with closing_descriptor(top), opened_directory(top, ".") as root:
         yield root
-
-
-def in_private_mount_namespace(work: Callable[[], T]) -> T:
-    """Run `work` in a temporary thread with a private mount namespace, so that its mounts are invisible elsewhere."""
-
-    def run_unshared() -> T:
-        unshare(n.CLONE_NEWNS)
-        mount("", "/", "", n.MS_REC | n.MS_SLAVE)
-        return work()
-
-    with ThreadPoolExecutor(1) as executor:
-        return executor.submit(run_unshared).result()
-
-
-def submount(detached: int, path: str, scratch: Path) -> int:
-    """Return a detached mount of a file or directory inside `detached`. Takes ownership of that descriptor."""
-    if path == "/":
-        return detached
-
-    def clone_submount() -> int:
-        # Before Linux 6.15, only attached mounts can be cloned.
-        syscall("move_mount", detached, b"", n.AT_FDCWD, os.fsencode(scratch), n.MOVE_MOUNT_F_EMPTY_PATH)
-        with closing_descriptor(openat2(detached, path, os.O_PATH | os.O_CLOEXEC, resolve=IN_ROOT)) as subtree:
-            return syscall("open_tree", subtree, b"", n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH)
-
-    with closing_descriptor(detached):
-        return in_private_mount_namespace(clone_submount)
 
 
 def children(root: int, start: str, directory: str) -> list[tuple[str, bool]]:

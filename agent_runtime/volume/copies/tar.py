@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.files.trees import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.submounts import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel.syscalls import mount, syscall
 from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.agent_runtime.threads import run_to_completion

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from lib.file_kinds import TERABYTE, add_every_kind, metadata
 
-from pyswarm.agent_runtime.builder.files.trees import in_private_mount_namespace
+from pyswarm.agent_runtime.kernel.submounts import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel.syscalls import mount
 from pyswarm.agent_runtime.volume.copies import tar
 from pyswarm.agent_runtime.volume.copies.digest import tree_digest
