@@ -117,7 +117,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
             image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
         disk = Disk(parts.images, inventory, volumes, image_gc)
         service = RuntimeService(parts, execs, updater, statistics, files, volumes, disk, tasks)
-        builder = BuilderService(paths.runtime / "build", parts, updater, tasks)
+        builder = BuilderService(paths.runtime / "build", config, parts, updater, tasks)
         services = [partial(add_RuntimeServicer_to_server, service), partial(add_BuilderServicer_to_server, builder)]
         exchange = ExchangeService(lambda: parts.images.exchange, serves=config.images_peers)
         services.append(partial(add_LayerExchangeServicer_to_server, exchange))

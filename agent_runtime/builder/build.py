@@ -21,6 +21,7 @@ from pyswarm.agent_runtime.builder.plan.image_config import ImageState, after_st
 from pyswarm.agent_runtime.builder.plan.request import options_of
 from pyswarm.agent_runtime.builder.plan.stages import plan
 from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Origin, Plan, Stage, Step, reads_of
+from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, confined
 from pyswarm.agent_runtime.builder.session import BuildSession, StepFailed, StepProgress
 from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.image.content import disk_error
@@ -45,16 +46,25 @@ class Builder:
     store: ImageStore
     parts: RuntimeComponents
     directories: BuildDirectories
+    relayed: RelayedBuilds
     step_locks: KeyedLocks = field(default_factory=KeyedLocks)
     planning: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def build(self, request: pb.BuildRequest, session: BuildSession, scratch: Path) -> pb.BuildResult:
         """`scratch` is an empty directory, which the caller removes. Raises SwarmError, OSError."""
+        if not request.is_relayed:
+            return await self._build(request, session, scratch)
+        request = confined(request, self.relayed.memory_bytes)
+        async with self.relayed.turn(session):
+            return await self._build(request, session, scratch)
+
+    async def _build(self, request: pb.BuildRequest, session: BuildSession, scratch: Path) -> pb.BuildResult:
+        directories = self.directories.in_scope(request.scope)
         names = [image_name(tag) for tag in request.tags]
         options = options_of(request, this_architecture())
         async with AsyncExitStack() as cleanup:
             hold = await cleanup.enter_async_context(self.store.writer.hold_layers())
-            sources = Sources(request, session, self.store.web, self.directories, cleanup, scratch)
+            sources = Sources(request, session, self.store.web, directories, cleanup, scratch)
             text = (await sources.dockerfile()).decode("utf-8", "replace")
             dockerfile = await self._in_thread(partial(parse_dockerfile, text, request.dockerfile or "Dockerfile"))
             bases = BaseImages(self.store, session, hold, always_pull=request.pull)
@@ -69,7 +79,10 @@ class Builder:
             sources.needed = build_plan.needed
             new_env = partial(BuildEnvironment, request, build_plan, session, sources)
             stages = _Stages(
-                lambda tree: new_env(tree, scratch, self.directories, self.store.writer, self.parts), bases
+                lambda tree: new_env(
+                    tree, scratch, directories, self.store.writer, self.parts, self.relayed.memory_bytes
+                ),
+                bases,
             )
             result = await stages.run(hold, self.step_locks)
             if request.exports_files:

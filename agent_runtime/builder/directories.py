@@ -5,6 +5,7 @@ build/kept/ID/about     metadata; its modification time is the time of last use
 build/scratch/          cleaned by the creator of each entry, or by the next daemon
 """
 
+import copy
 import errno
 import hashlib
 import os
@@ -42,6 +43,13 @@ class BuildDirectories:
         self._clock = clock
         self._locks = KeyedLocks()
         self.in_use = Counter[str]()
+        self._scope = ""
+
+    def in_scope(self, scope: str) -> "BuildDirectories":
+        """Return a view whose cache directories are separate from those of every other scope."""
+        view = copy.copy(self)
+        view._scope = scope
+        return view
 
     @asynccontextmanager
     async def scratch(self) -> AsyncIterator[Path]:
@@ -57,7 +65,10 @@ class BuildDirectories:
         """Yield the cache directory for a key. While it is in use, the next caller waits if `sharing` is `locked`, and
         gets another directory if it is `private`.
         """
-        ids = (hashlib.sha256(f"{kind} {number} {key}".encode()).hexdigest()[:ID_LENGTH] for number in count())
+        # No kind begins with a quote, so no key can name a directory of another scope.
+        prefix = f"{self._scope!a} {kind}" if self._scope else kind
+        description = f"{self._scope}: {description}" if self._scope else description
+        ids = (hashlib.sha256(f"{prefix} {number} {key}".encode()).hexdigest()[:ID_LENGTH] for number in count())
         name = next(candidate for candidate in ids if sharing != "private" or not self.in_use[candidate])
         directory = self._cache_root / name
         self.in_use[name] += 1
@@ -70,7 +81,7 @@ class BuildDirectories:
                 os.utime(metadata_file)
                 yield directory
         finally:
-            self.in_use -= Counter([name])
+            self.in_use -= Counter([name])  # in place, so all views see it
 
     def records(self) -> Iterator[Record]:
         """Yield a record for each cache directory. Blocks, because it stats every file."""

@@ -27,3 +27,5 @@ class BuildEnvironment:
     directories: BuildDirectories
     image_writer: ImageWriter
     parts: RuntimeComponents
+    relayed_memory_bytes: int
+    """The node's memory limit for relayed builds."""

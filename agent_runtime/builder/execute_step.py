@@ -40,7 +40,13 @@ class StepExecutor:
         """Return the layers after a step, and when the step was executed."""
         is_linked = isinstance(action, Copy) and action.is_linked
         trees, digest_inputs, write = await self._prepare(action, () if is_linked else parent, progress)
-        make_key = partial(key_of, action, "".join(chain_ids(parent)[-1:]), epoch=self._build.plan.epoch)
+        make_key = partial(
+            key_of,
+            action,
+            "".join(chain_ids(parent)[-1:]),
+            epoch=self._build.plan.epoch,
+            scope=self._build.request.scope,
+        )
         # If the source stages are unchanged, so are the files copied from them, and those need not be read.
         identities = [tree.identity for tree in trees]
         quick_keys = [make_key(identities)] if trees and all(identities) else []

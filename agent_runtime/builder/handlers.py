@@ -12,6 +12,7 @@ from pyswarm.agent_runtime.builder.build import Builder
 from pyswarm.agent_runtime.builder.cache import BuildCache
 from pyswarm.agent_runtime.builder.commit import Committer
 from pyswarm.agent_runtime.builder.directories import BuildDirectories
+from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, memory_limit
 from pyswarm.agent_runtime.builder.session import BuildSession
 from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.container.update import ContainerUpdater
@@ -19,6 +20,7 @@ from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
+from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 
@@ -29,7 +31,12 @@ _SHUTDOWN_SECONDS = 10.0
 
 class BuildHandlers:
     def __init__(
-        self, directory: Path, parts: RuntimeComponents, updater: ContainerUpdater, tasks: asyncio.TaskGroup
+        self,
+        directory: Path,
+        settings: NodeSettings,
+        parts: RuntimeComponents,
+        updater: ContainerUpdater,
+        tasks: asyncio.TaskGroup,
     ) -> None:
         store = parts.images
         assert isinstance(store, ImageStore), "building images requires the real image store"
@@ -37,7 +44,7 @@ class BuildHandlers:
         with _disk_errors("the builder's directory", self._directory):
             directories = BuildDirectories(directory, SYSTEM_CLOCK)
         self.cache = BuildCache(store.writer, directories, SYSTEM_CLOCK)
-        self._builder = Builder(store, parts, directories)
+        self._builder = Builder(store, parts, directories, RelayedBuilds(memory_limit(settings)))
         self._committer = Committer(store, parts, updater, directories, SYSTEM_CLOCK)
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()

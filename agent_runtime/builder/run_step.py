@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
 
+from pyswarm.agent_runtime.builder import relayed
 from pyswarm.agent_runtime.builder.environment import BuildEnvironment
 from pyswarm.agent_runtime.builder.files.selection import digest_of, select_mounted
 from pyswarm.agent_runtime.builder.files.trees import Tree, opened
@@ -47,11 +48,14 @@ def bind_digests(binds: Sequence[tuple[Tree, str]], scratch: Path) -> list[str]:
 
 
 class Runner:
-    """Runs the RUN steps of one build: as many at once as there are CPUs, all on one network."""
+    """Runs the RUN steps of one build: as many at once as there are CPUs, all on one network.
+
+    A relayed build runs one at a time (see `relayed.py`).
+    """
 
     def __init__(self, build: BuildEnvironment) -> None:
         self._build = build
-        self._slots = asyncio.Semaphore(max(2, len(os.sched_getaffinity(0))))
+        self._slots = asyncio.Semaphore(1 if build.request.is_relayed else max(2, len(os.sched_getaffinity(0))))
         self._network_lock = asyncio.Lock()
         self._build_network: pb.BuildNetwork | None = None
 
@@ -64,12 +68,18 @@ class Runner:
             config = self._config(name, step, run_mounts, await self._network(step))
             await cleanup.enter_async_context(self._slots)
             cleanup.enter_context(self._build.image_writer.temporary_image(name, parent))
-            parts.preparer.build_step_extras[name] = BuildStepExtras(tuple(run_mounts.hidden_env), run_mounts.trees)
+            parts.preparer.build_step_extras[name] = BuildStepExtras(
+                tuple(run_mounts.hidden_env),
+                run_mounts.trees,
+                relayed.IO_WEIGHT if self._build.request.is_relayed else 0,
+            )
             cleanup.callback(parts.preparer.build_step_extras.pop, name)
             cleanup.push_async_callback(self._remove, name)
             await parts.containers.create(name, config)
             if exit_code := await self._run_container(name, progress):
-                raise _failed(step, exit_code, oom_killed=parts.inventory.record(name).to_message().oom_killed)
+                raise _failed(
+                    step, exit_code, self._remedy(oom_killed=parts.inventory.record(name).to_message().oom_killed)
+                )
             # Wait until its last process is gone: a layer must never be written to.
             await parts.inventory.entry(name).cleaned.wait()
             (parts.state.path(name) / "upper").rename(upper)
@@ -86,6 +96,12 @@ class Runner:
             while output := await listener.next():
                 await progress.report(kind=pb.BuildProgress.OUTPUT, data=output[1], is_stderr=output[0] == "stderr")
         return (await parts.containers.wait(name)).exit_code
+
+    def _remedy(self, *, oom_killed: bool) -> str:
+        request = self._build.request
+        if oom_killed and request.is_relayed:
+            return relayed.out_of_memory_remedy(request.limits.memory_bytes, self._build.relayed_memory_bytes)
+        return "It was killed by the OOM killer." if oom_killed else "See its output above."
 
     async def _remove(self, name: str) -> None:
         with suppress(NotFound):  # it could not be created
@@ -117,6 +133,7 @@ class Runner:
             limits=request.limits,
             tuning=request.tuning if request.HasField("tuning") else None,
             ulimits=request.ulimits,
+            oom_score_adj=relayed.OOM_SCORE_ADJ if request.is_relayed else 0,
             # A log file loses no output even if the client is slow, but it is stored on disk, so it is not used for
             # steps that could print a secret.
             log_driver=types_pb2.LogDriver(name="none") if run_mounts.has_secrets else _STEP_LOG,
@@ -135,12 +152,12 @@ def _hosts(extra_hosts: Sequence[str], network: pb.BuildNetwork) -> list[str]:
     return [f"{name}:{address}" for name, address in hosts if address]
 
 
-def _failed(step: Run, exit_code: int, *, oom_killed: bool) -> StepFailed:
+def _failed(step: Run, exit_code: int, remedy: str) -> StepFailed:
     command = " ".join(step.words).replace("\n", "\\n")
     command = command if len(command) <= _MAX_COMMAND_LENGTH else f"{command[:_MAX_COMMAND_LENGTH]}…"
     error = StepFailed(
         f'process "{command}" did not complete successfully: exit code: {exit_code}',
-        remedy="It was killed by the OOM killer." if oom_killed else "See its output above.",
+        remedy=remedy,
     )
     error.exit_code, error.command = exit_code, command
     return error

@@ -16,6 +16,7 @@ from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.log import get_logger
+from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, runtime_pb2
@@ -30,9 +31,15 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
     """Serves the Builder RPCs. Builds run in the task group `tasks`."""
 
     def __init__(
-        self, directory: Path, parts: RuntimeComponents, updater: ContainerUpdater, tasks: asyncio.TaskGroup
+        self,
+        directory: Path,
+        settings: NodeSettings,
+        parts: RuntimeComponents,
+        updater: ContainerUpdater,
+        tasks: asyncio.TaskGroup,
     ) -> None:
         self._directory = directory
+        self._settings = settings
         self._parts = parts
         self._updater = updater
         self._tasks = tasks
@@ -57,7 +64,7 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
     def _handlers(self) -> "BuildHandlers":
         from pyswarm.agent_runtime.builder.handlers import BuildHandlers
 
-        return BuildHandlers(self._directory, self._parts, self._updater, self._tasks)
+        return BuildHandlers(self._directory, self._settings, self._parts, self._updater, self._tasks)
 
     async def close(self) -> None:
         """Stop running builds while their containers can still be removed."""

@@ -84,6 +84,8 @@ class BuildStepExtras:
 
     env: tuple[str, ...] = ()
     trees: Mapping[str, Callable[[], int]] = field(default_factory=dict)
+    io_weight: int = 0
+    """Unlike a weight in the config's tuning, this one leaves the container below the common parent cgroup."""
 
 
 _NO_EXTRAS = BuildStepExtras()
@@ -160,6 +162,8 @@ class Preparer:
             devices = self.privileges.make_cgroup(record.id, config) if _has_custom_privileges(config) else None
             if devices is None:
                 self.cgroups.create(record.id, build.limits_of(config.limits))
+            if (extras := self.build_step_extras.get(record.id)) and extras.io_weight:
+                self.privileges.tune(record.id, types.Tuning(blkio_weight=extras.io_weight))
             return self._open_all(record, spec, opened, devices, held=held, stdin=stdin)
         except BaseException:
             close_all(opened)

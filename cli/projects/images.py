@@ -28,7 +28,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.common.dockerfile.urls import IMAGE, repository_of
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, map_mount_images
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, images_of, map_containers, map_mount_images
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2, types_pb2
 
@@ -59,7 +59,12 @@ async def find_images(
 
     With `rebuild`, every image that has a base image or a remote context counts as missing. Raises SwarmError.
     """
-    return match_images(builds, await list_cluster_images(client) if builds else (), rebuild=rebuild)
+    stored = await list_cluster_images(client) if builds else ()
+    if any(image.is_former for image in stored):
+        # A former image that no service runs may be deleted before the deploy. Building it again uses the cache.
+        in_use = {image for row in await client.services() for image in images_of(row.service.spec.task_template)}
+        stored = [image for image in stored if not image.is_former or image.reference in in_use]
+    return match_images(builds, stored, rebuild=rebuild)
 
 
 def match_images(

@@ -259,6 +259,17 @@ class NodeSettings:
             section="images",
         ),
     ]
+    builds_memory: Annotated[
+        int | None,
+        SettingInfo(
+            checks.size_or_auto,
+            "auto",
+            'a size, such as "512m" or "2g"; "auto"; 0 for no limit',
+            "memory for a build that a client runs on this node; `auto` is half of what containers may use, "
+            "and at least 512 MiB",
+            section="builds",
+        ),
+    ]
     volumes_pool: Annotated[
         str,
         SettingInfo(

@@ -36,6 +36,13 @@ class _Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     modified_ns: int
     link: bytes
     stamp: int
+    sha256: bytes = b""
+
+    def has_same_content(self, other: "_Entry") -> bool:
+        """With a hash, times do not count: a fresh checkout has new ones. The copy then keeps its earlier time."""
+        if self.sha256:
+            return (self.sha256, self.mode, self.size) == (other.sha256, other.mode, other.size)
+        return self == other
 
 
 async def sync_context(directory: Path, session: BuildSession, context: str, only: Sequence[str]) -> int:
@@ -57,7 +64,7 @@ async def sync_context(directory: Path, session: BuildSession, context: str, onl
 async def _receive_listing(request: ClientRequest) -> list[_Entry]:
     entries: list[_Entry] = []
     async for answer in request.answers():
-        entries += (_Entry(e.path, e.mode, e.size, e.modified_ns, e.link, e.stamp) for e in answer.entries)
+        entries += (_Entry(e.path, e.mode, e.size, e.modified_ns, e.link, e.stamp, e.sha256) for e in answer.entries)
         if len(entries) > ENTRIES_MAX:
             raise InvalidArgument(f"the context has more than {ENTRIES_MAX} files", remedy="Write a .dockerignore.")
     return entries
@@ -89,7 +96,7 @@ def _update_tree(index: Path, files: Path, entries: Sequence[_Entry]) -> list[in
     with closing_descriptor(os.open(files, DIRECTORY)) as root:
         for old in reversed(previous or ()):
             current = new.get(old.path)
-            if current == old or (current and stat.S_ISDIR(old.mode) and stat.S_ISDIR(current.mode)):
+            if current and (current.has_same_content(old) or (stat.S_ISDIR(old.mode) and stat.S_ISDIR(current.mode))):
                 unchanged.add(old.path)
             elif stat.S_IFMT(old.mode) in _KINDS:
                 (os.rmdir if stat.S_ISDIR(old.mode) else os.unlink)(old.path, dir_fd=root)

@@ -16,8 +16,11 @@ VERSION = 1
 """Increment this whenever a step would produce different files than before."""
 
 
-def key_of(action: Action, parent: str, contents: Sequence[str], epoch: int | None) -> str:
-    """`parent` is a chain id; `contents` are digests of the step's inputs, in the step's order."""
+def key_of(action: Action, parent: str, contents: Sequence[str], epoch: int | None, scope: str = "") -> str:
+    """`parent` is a chain id; `contents` are digests of the step's inputs, in the step's order.
+
+    Steps of different scopes never share a key: a step's result can depend on secrets and cache mounts.
+    """
     if isinstance(action, Copy):
         parent = "" if action.is_linked else parent
         # Downloaded content is covered by `contents`, and the URL may contain a login.
@@ -26,7 +29,7 @@ def key_of(action: Action, parent: str, contents: Sequence[str], epoch: int | No
     elif isinstance(action, Run):
         mounts = tuple(ResolvedMount(replace(mounted.mount, origin="")) for mounted in action.mounts)
         action = replace(action, mounts=mounts, env=tuple(sorted(action.env)))
-    return digest(action, parent, contents, epoch)
+    return digest(action, parent, contents, epoch, *([scope] if scope else ()))
 
 
 def digest(*parts: object) -> str:

@@ -51,6 +51,8 @@ cpus = 0.5
 peers = false
 upload-mbit = 100
 remove-above-percent = 0
+[builds]
+memory = "2g"
 [volumes]
 pool = "/mnt/pool"
 [docker-api]
@@ -90,6 +92,7 @@ def test_every_setting_is_read():
     assert (settings.docker_api_max_version, settings.docker_api_listen) == ("1.41", "[::]:2376")
     assert (settings.devices, settings.capabilities) == (("/dev/dri", "c 42:* rmw"), ("NET_ADMIN",))
     assert (settings.reserve_memory, settings.reserve_pids, settings.reserve_cpus) == (1 << 30, 1000, 0.5)
+    assert settings.builds_memory == 2 << 30
     assert set(reading.raw_values) == set(KEYS), "what is new belongs into this test"
 
 

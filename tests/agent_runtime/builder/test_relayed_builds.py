@@ -1,0 +1,142 @@
+"""Builds for stacks: separate caches, the limits of a relayed build, and contexts that are compared by hash."""
+
+import asyncio
+import os
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+from lib.images.build_host import BuildHost, BuildOutcome
+from lib.timeouts import TIMEOUT_SECONDS
+
+from pyswarm.agent_runtime.builder.relayed import confined, default_memory_limit
+from pyswarm.cli.client.build import Offered, build_image, serve_build
+from pyswarm.cli.projects.build_inputs import UnexpectedRead, read_inputs, read_recipe
+from pyswarm.cli.projects.builds import ImageBuild
+from pyswarm.cli.projects.images import build_request
+from pyswarm.cli.settings import Settings
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import types_pb2 as types
+
+MIB = 1 << 20
+
+
+def on_node(test: Any) -> Any:
+    return pytest.mark.kernel(pytest.mark.long(pytest.mark.asyncio(loop_scope="module")(test)))
+
+
+@pytest.fixture(autouse=True)
+def _own_hash_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+
+def test_the_default_limit_is_half_of_the_memory_but_enough_for_a_package_manager() -> None:
+    assert [default_memory_limit(total * MIB) // MIB for total in (300, 800, 4000)] == [300, 512, 2000]
+
+
+@pytest.mark.parametrize(("requested", "node", "limit"), [(0, 9, 9), (5, 9, 5), (20, 9, 9), (-1, 9, 9), (5, 0, 5)])
+def test_a_client_can_only_lower_the_limits(requested: int, node: int, limit: int) -> None:
+    request = pb.BuildRequest(
+        limits=types.Resources(memory_bytes=requested, swap_bytes=-1, pids=10**6),
+        tuning=types.Tuning(cgroup_parent="/", cpu_shares=9999, oom_kill_disable=True),
+    )
+    result = confined(request, node)
+    assert result.limits == types.Resources(memory_bytes=limit, pids=4096)
+    assert result.tuning == types.Tuning(cpu_shares=64)
+
+
+@pytest.mark.parametrize(
+    "fields", [{"network": "host"}, {"allows_host_network": True}, {"ulimits": [types.Ulimit(name="rtprio", hard=9)]}]
+)
+def test_a_relayed_build_gets_neither_the_host_network_nor_real_time(fields: dict[str, Any]) -> None:
+    with pytest.raises(PermissionDenied, match="cannot use"):
+        confined(pb.BuildRequest(**fields), 0)
+
+
+@on_node
+async def test_scopes_share_neither_steps_nor_cache_mounts(node: BuildHost) -> None:
+    text = "FROM base\nRUN --mount=type=cache,target=/c echo run >> /c/runs && cp /c/runs /runs"
+    await node.build(text, scope="shop")
+    assert (await node.build(text, scope="shop")).done == []
+    assert (await node.build(text, scope="shop", no_cache=True)).text("runs") == "run\nrun\n"
+    for scope in ("blog", ""):
+        other = await node.build(text, scope=scope)
+        assert (len(other.done), other.text("runs")) == (1, "run\n")
+
+
+async def relayed_build(node: BuildHost, text: str, outcome: BuildOutcome, **fields: Any) -> None:
+    """Build as the agent relays it. `base` counts as a cluster image."""
+    request = pb.BuildRequest(dockerfile_text=text.encode(), network="none", is_relayed=True, scope="shop", **fields)
+
+    async def start(inputs: Any) -> Any:
+        call = node.builder.BuildImage()
+        try:
+            await call.write(await anext(inputs))
+            async for output in call:
+                if output.question.HasField("cluster_image"):
+                    await call.write(pb.BuildInput(answer=pb.SessionReply(number=output.question.number, data=b"base")))
+                else:
+                    yield output
+        finally:
+            call.cancel()
+
+    await serve_build(start, request, Offered(), outcome.hear)
+
+
+@on_node
+async def test_a_step_beyond_the_memory_limit_is_killed_with_a_remedy(node: BuildHost) -> None:
+    text, outcome = "FROM base\nRUN cat /proc/self/oom_score_adj; x=1; while true; do x=$x$x; done", BuildOutcome()
+    with pytest.raises(FailedPrecondition, match="exit code: 137") as failure:
+        await relayed_build(node, text, outcome, limits=types.Resources(memory_bytes=16 * MIB))
+    assert "ran out of memory: a build may use 16MiB" in failure.value.remedy
+    assert "x-memory" in failure.value.remedy
+    assert outcome.log_text.startswith("1000\n")
+
+
+@on_node
+async def test_a_relayed_build_waits_for_the_one_before_it_but_a_local_one_does_not(node: BuildHost) -> None:
+    first, second = BuildOutcome(), BuildOutcome()
+    async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as tasks:
+        running = tasks.create_task(relayed_build(node, "FROM base\nRUN echo started; sleep 600", first))
+        while not first.log_text:
+            await node.builder.ListBuildCache(pb.ListBuildCacheRequest())
+        waiting = tasks.create_task(relayed_build(node, "FROM base\nRUN echo second", second))
+        assert (await node.build("FROM base\nRUN echo local")).log_text == "local\n"
+        assert [update.name for update in second.updates] == ["[internal] waiting for another build on this node"]
+        running.cancel()
+        await waiting
+    assert second.log_text == "second\n"
+
+
+async def build_from(node: BuildHost, folder: Path, *, scope: str = "shop", whole_context: bool = False) -> str:
+    """Build a project's folder, and return how much of it was sent."""
+    recipe, outcome = read_recipe(ImageBuild(name="shop_web", stack="shop", context=folder)), BuildOutcome()
+    inputs = read_inputs(recipe, {}, whole_context=whole_context)
+    request = build_request(recipe, {}, inputs)
+    request.scope, request.network = scope, "none"
+    await build_image(Settings(node.paths), request, Offered(inputs.directories), outcome.hear)
+    return next(update.text.split()[2] for update in outcome.updates if update.text.startswith("transferring"))
+
+
+@on_node
+async def test_only_changed_files_are_sent_again_even_from_another_checkout(node: BuildHost, tmp_path: Path) -> None:
+    files = {"Dockerfile": "FROM scratch\nCOPY src /src", "src/big": bytes(10**6), "src/app": "one", "data/db": "x"}
+    folder = node.context(files)
+    assert await build_from(node, folder) == "1MB"
+    checkout = Path(shutil.copytree(folder, tmp_path / "checkout"))
+    os.utime(checkout / "src/big", (1, 1))
+    assert await build_from(node, checkout) == "0B"
+    (checkout / "src/app").write_text("two")
+    assert await build_from(node, checkout) == "3B"
+    assert await build_from(node, checkout, scope="blog") == "1MB"
+
+
+@on_node
+async def test_a_trigger_that_reads_other_files_needs_the_whole_context(node: BuildHost) -> None:
+    await node.build("FROM scratch\nONBUILD COPY extra /", tags=["onbuild"])
+    folder = node.context({"Dockerfile": "FROM onbuild\nCOPY app /", "app": "1", "extra": "22", "unused": "4444"})
+    with pytest.raises(UnexpectedRead):
+        await build_from(node, folder)
+    assert await build_from(node, folder, whole_context=True) == "3B"
