@@ -27,6 +27,7 @@ from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperati
 from pyswarm.manager.api.routes import RoutesServicer
 from pyswarm.manager.api.storage.backup_targets import BackupTargetsServicer
 from pyswarm.manager.api.storage.node_storage import NodeStorageServicer
+from pyswarm.manager.api.storage.stack_volumes import StackVolumesServicer
 from pyswarm.manager.api.storage.target_backups import TargetBackupsServicer
 from pyswarm.manager.api.storage.volumes import VolumesServicer
 from pyswarm.manager.ca.signer import Signer
@@ -130,6 +131,9 @@ def build_servicers(
         metrics.add_to_server,
         relay.add_to_server,
         NodeStorageServicer(store, relay.query_storage).add_to_server,
+        StackVolumesServicer(
+            store=store, writer=writer, consensus=engine, recorder=audit.recorder, query_node=relay.query_storage
+        ).add_to_server,
         OverviewServicer(store, engine, clock).add_to_server,
         UsageServicer(store=store, consensus=engine, clock=clock, dispatcher=dispatcher).add_to_server,
         VolumesServicer(consensus=engine, pools=pools, **common_args).add_to_server,
