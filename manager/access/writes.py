@@ -23,6 +23,7 @@ from pyswarm.manager.scheduler.cluster_users import is_created
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.volumes.stack_volumes import only_copies
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
@@ -116,6 +117,8 @@ class PlanCheck:
                 volume.id, new
             ):
                 pass
+            case (VolumeHome() | ManagedVolume()) as before, _ if self._forgets_own_volume(before, new):
+                pass
             case Node() as before, Node() as after:
                 yield from self._node_refusals(before, after)
             case _:
@@ -199,6 +202,17 @@ class PlanCheck:
     @cached_property
     def _mounted_volumes(self) -> set[str]:
         return {name for s in self._written_services.values() for name, _ in named_mounts(self._snapshot, s)}
+
+    def _forgets_own_volume(self, old: VolumeHome | ManagedVolume, new: Object | None) -> bool:
+        """Whether a change only drops the records of removed `local` volumes that the caller's stacks own."""
+        if isinstance(old, ManagedVolume):
+            is_forgotten = new == only_copies(old) if old.copies else new is None
+            names = {old.name} if old.cluster is None and is_forgotten else set()
+        else:
+            remaining = set(new.volumes if isinstance(new, VolumeHome) else ())
+            names = set(old.volumes) - remaining if remaining.issubset(old.volumes) else set()
+        scope = self._rights.scope
+        return bool(names) and (scope is None or all(scope.has_volume(self._snapshot, name) for name in names))
 
     def _is_orphaned(self, location: VolumeHome) -> bool:
         """Whether the location's service is gone. Removing any service also prunes the oldest such locations."""
