@@ -6,6 +6,7 @@ be read (`users.py`); descriptors, cgroups and mounts are created by `container/
 
 import posixpath
 from collections.abc import Callable, Mapping, Sequence
+from hashlib import sha256
 from typing import Any
 from urllib.parse import quote
 
@@ -275,10 +276,18 @@ def _mounts(
 
 
 def _source(container_id: str, mount: types.Mount, host: HostInfo, task_directory: str) -> str:
+    if mount.is_image:
+        return image_mount_directory(container_id, mount, host)
     if mount.type == types.VOLUME or mount.is_task_volume:
         directory = source_directory(container_id, mount, host, task_directory)
         return f"{directory}{SUBPATH_MARK}{mount.subpath}" if mount.subpath else directory
     return _absolute(mount.source, f"the source of the mount {mount.target}") if mount.type == types.BIND else ""
+
+
+def image_mount_directory(container_id: str, mount: types.Mount, host: HostInfo) -> str:
+    """Return the directory with an image mount's own files, which stands for its source in the container's spec."""
+    _reject_nul(mount.subpath, f"the subpath of the mount {mount.target}")
+    return f"{host.containers}/{container_id}/image-mounts/{sha256(mount.target.encode()).hexdigest()[:32]}"
 
 
 def source_directory(container_id: str, mount: types.Mount, host: HostInfo, task_directory: str) -> str:
@@ -308,6 +317,9 @@ def _mount(mount: types.Mount, source: str, *, may_mount_dev: bool) -> Mount:
     target = _absolute(mount.target, "the mount target")
     if target == "/" or is_reserved_target(target, is_bind=mount.type == types.BIND, is_privileged=may_mount_dev):
         raise InvalidArgument(f"invalid mount target {target}", remedy="Mount it elsewhere, for example under /mnt.")
+    if mount.is_image:
+        is_writable = mount.writable and not mount.read_only
+        return Mount(target, "bind", source, ("bind", "rprivate", "nodev", *(() if is_writable else ("ro",))))
     if mount.type == types.TMPFS and not mount.is_task_volume:
         size = (f"size={mount.tmpfs_size_bytes}",) if mount.tmpfs_size_bytes else ()
         options = ("nosuid", "nodev", "noexec", "mode=1777", *size, *(("ro",) if mount.read_only else ()))

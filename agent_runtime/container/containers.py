@@ -17,11 +17,13 @@ from pyswarm.agent_runtime.container.locks import ContainerLocks
 from pyswarm.agent_runtime.container.logs.drivers import settings_of, with_default_log_driver
 from pyswarm.agent_runtime.container.mounts import etc_mounts
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
+from pyswarm.agent_runtime.container.mounts.seeds import VolumeSeeder
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import (
     ContainerOutcome,
     ContainerRecord,
     Created,
+    MountedImage,
     check_id,
     fingerprint,
     parse_signal,
@@ -68,6 +70,7 @@ class Containers:
         self._spec_of = preparer.spec_of
         self._state = preparer.state
         self._images = images
+        self._seeder = VolumeSeeder(preparer.volumes, images, inventory, scratch=preparer.state.root)
         self._eraser = eraser
         self._persistent_volumes = persistent_volumes
         self._clock = clock
@@ -132,6 +135,8 @@ class Containers:
     async def _create(self, container_id: str, config: pb.ContainerConfig) -> Entry:
         merged = with_default_log_driver(config, self._default_log_driver)
         is_config_modified = merged is not config or config.restartable or config.keeps_volumes or config.volumes_from
+        await self._seeder.seed(config.mounts)
+        mounted_images = {mount.source: await self._mounted(mount.source) for mount in config.mounts if mount.is_image}
         image = await self._images.resolve(config.image)
         self._inventory.recently_used_images.add(image.id)
         created = Created(
@@ -140,6 +145,7 @@ class Containers:
             layers=tuple(str(layer) for layer in image.layers),
             image=dict(image.config.get("config") or {}),
             request=fingerprint(config) if is_config_modified else "",
+            mounted_images=mounted_images,
         )
         record = self._persistent_volumes.with_resolved_mounts(ContainerRecord(container_id, merged, created))
         spec = self._spec_of(container_id, record.config, created.image)
@@ -155,6 +161,11 @@ class Containers:
         entry.spec = spec
         self._inventory.add(entry)
         return entry
+
+    async def _mounted(self, reference: str) -> MountedImage:
+        image = await self._images.resolve(reference)
+        self._inventory.recently_used_images.add(image.id)
+        return MountedImage(image.id, tuple(map(str, image.layers)))
 
     def _existing(self, container_id: str, config: pb.ContainerConfig) -> Entry | None:
         entry = self._inventory.find(container_id)

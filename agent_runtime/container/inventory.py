@@ -24,6 +24,8 @@ class Inventory:
         self.events = Events(clock)
         self.recently_used_images: set[str] = set()
         """IDs of the images that were pulled or used for a new container since the image GC monitor's last check."""
+        self.seed_layers: dict[str, tuple[str, ...]] = {}
+        """The layers that are being copied into new volumes, by volume name."""
 
     def __iter__(self) -> Iterator[Entry]:
         return iter(self._entries.values())
@@ -111,11 +113,14 @@ class Inventory:
         return entry.record, os.dup(entry.pidfd)
 
     def uses_image(self, image_id: str) -> bool:
-        return any(entry.record.created.image_id == image_id for entry in self)
+        return any(image_id in entry.record.created.image_ids for entry in self)
 
     def layers(self) -> set[str]:
         """Return the image layers that containers use."""
-        return {layer for entry in self for layer in entry.record.created.layers}
+        containers = [entry.record.created for entry in self]
+        stacks = [created.layers for created in containers]
+        stacks += [image.layers for created in containers for image in created.mounted_images.values()]
+        return {layer for stack in (*stacks, *self.seed_layers.values()) for layer in stack}
 
 
 def not_found(container_id: str) -> NotFound:

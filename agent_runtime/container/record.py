@@ -73,6 +73,11 @@ class PreviousRun(msgspec.Struct, frozen=True):
     outcome: ContainerOutcome
 
 
+class MountedImage(msgspec.Struct, frozen=True):
+    id: str
+    layers: tuple[str, ...]
+
+
 class Created(msgspec.Struct, frozen=True, omit_defaults=True):
     """The data that is fixed at creation: the request, and the image at that time."""
 
@@ -85,6 +90,13 @@ class Created(msgspec.Struct, frozen=True, omit_defaults=True):
     """The `fingerprint` of the requested config, if the record's config may differ from it."""
     anonymous: tuple[str, ...] = ()
     """The generated names of its anonymous volumes, which outlive it."""
+    mounted_images: dict[str, MountedImage] = {}
+    """The images of its image mounts, by the mounts' `source`."""
+
+    @property
+    def image_ids(self) -> tuple[str, ...]:
+        """The ids of its own image and of those that it mounts."""
+        return (self.image_id, *[image.id for image in self.mounted_images.values()])
 
 
 class ContainerRecord(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@
         config.json          the OCI spec that it was started from
         hosts hostname resolv.conf   mounted in its /etc (`mounts/etc_mounts.py`)
         upper/ work/         its writable layer
+        image-mounts/        the writable layers of its image mounts (`mounts/image_mounts.py`)
         stdin stdout stderr  FIFOs
         log/                 its output
 

@@ -19,10 +19,17 @@ _DISABLED_OVERLAY_FEATURES = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b
 """With these on, a renamed directory or a `chmod` leaves entries without content in the upper directory, which then
 cannot be used as a layer.
 """
+_METACOPY_FEATURES = ((b"redirect_dir", "on"), (b"metacopy", "on"), (b"index", "off"))
 
 
 def overlay(
-    lower: Sequence[Path | str], upper: Path | str, work: Path | str, *, at: Path | str, durable: bool = False
+    lower: Sequence[Path | str],
+    upper: Path | str,
+    work: Path | str,
+    *,
+    at: Path | str,
+    durable: bool = False,
+    metacopy: bool = False,
 ) -> int:
     """Return a detached overlay mount; `lower` is lowest first.
 
@@ -31,26 +38,28 @@ def overlay(
     volatile: neither unmounting nor syncing it flushes anything. Such an `upper` may be mounted again if the host has
     not gone down since, or if its content does not matter.
 
+    With `metacopy`, `chown` and `chmod` copy no file's content, and directories of `lower` can be renamed.
+
     Kernels before 6.5 cannot take many layers through fsconfig. There the overlay is briefly mounted at the directory
     `at` and cloned from it. Raises OSError.
     """
     if kernel_version() >= (6, 5):  # checked rather than tried, because an older kernel would log an error
         try:
-            return _overlay_detached(lower, upper, work, durable=durable)
+            return _overlay_detached(lower, upper, work, durable=durable, metacopy=metacopy)
         except OSError as error:
             if error.errno not in (errno.EINVAL, errno.ENOSYS):
                 raise
-    return _overlay_legacy(lower, upper, work, Path(at), durable=durable)
+    return _overlay_legacy(lower, upper, work, Path(at), durable=durable, metacopy=metacopy)
 
 
 def _overlay_detached(
-    lower: Sequence[Path | str], upper: Path | str, work: Path | str, *, durable: bool = False
+    lower: Sequence[Path | str], upper: Path | str, work: Path | str, *, durable: bool = False, metacopy: bool = False
 ) -> int:
     calls = SyscallBatch()
     _clear_volatile_mark(calls, work)
     context = calls.call("fsopen", b"overlay\0", n.FSOPEN_CLOEXEC)
     settings = [*((b"lowerdir+", layer) for layer in reversed(lower)), (b"upperdir", upper), (b"workdir", work)]
-    for key, value in (*settings, *_DISABLED_OVERLAY_FEATURES):
+    for key, value in (*settings, *(_METACOPY_FEATURES if metacopy else _DISABLED_OVERLAY_FEATURES)):
         calls.call("fsconfig", context, n.FSCONFIG_SET_STRING, key, os.fsencode(value), 0)
     if not durable:
         calls.call("fsconfig", context, n.FSCONFIG_SET_FLAG, b"volatile", 0, 0)
@@ -88,7 +97,13 @@ def new(kind: str, options: Sequence[str], attributes: int) -> int:
 
 
 def _overlay_legacy(
-    lower: Sequence[Path | str], upper: Path | str, work: Path | str, at: Path, *, durable: bool = False
+    lower: Sequence[Path | str],
+    upper: Path | str,
+    work: Path | str,
+    at: Path,
+    *,
+    durable: bool = False,
+    metacopy: bool = False,
 ) -> int:
     calls = SyscallBatch()
     _clear_volatile_mark(calls, work)
@@ -99,7 +114,8 @@ def _overlay_legacy(
         at.mkdir(exist_ok=True)
         names = [f"/proc/self/fd/{descriptor}" for descriptor in descriptors]
         options = f"lowerdir={':'.join(names[:-2])},upperdir={names[-2]},workdir={names[-1]}"
-        options += "".join(f",{key.decode()}={value}" for key, value in _DISABLED_OVERLAY_FEATURES)
+        features = _METACOPY_FEATURES if metacopy else _DISABLED_OVERLAY_FEATURES
+        options += "".join(f",{key.decode()}={value}" for key, value in features)
         mount("overlay", at, "overlay", 0, options if durable else f"{options},volatile")
     finally:
         for descriptor in descriptors:

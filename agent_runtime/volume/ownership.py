@@ -1,4 +1,4 @@
-"""`fs_group`: give a group write access to everything in a volume, as Kubernetes does. Blocking.
+"""Give a group (`fs_group`, as in Kubernetes) or a user write access to everything in a volume. Blocking.
 
 Containers may change the volume meanwhile. Every file is therefore opened beneath the volume's root, without
 following symbolic links or crossing mounts, and changed through its descriptor.
@@ -8,6 +8,8 @@ import errno
 import os
 import stat
 import threading
+from collections.abc import Callable
+from functools import partial
 from weakref import WeakValueDictionary
 
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -36,13 +38,34 @@ def apply_group(directory: str, group: int) -> None:
             return
         if status.st_mode & stat.S_ISGID:
             os.chmod(_path_of(root), stat.S_IMODE(status.st_mode) & ~stat.S_ISGID)
-        pending = ["."]
-        while pending:
-            pending += _change_entries(root, pending.pop(), group)
-        _change(root, group)
+        _change_tree(root, partial(_change, group=group))
 
 
-def _change_entries(root: int, path: str, group: int) -> list[str]:
+def apply_owner(top: int, owner: tuple[int, int]) -> None:
+    """Give root's files at and below the descriptor `top` to a user and group, unless `top` is not root's.
+
+    `top` is changed last, so that an interrupted walk is repeated. Raises OSError.
+    """
+
+    def change(file: int) -> int:
+        status = os.fstat(file)
+        if status.st_uid == 0 and (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
+            os.chown(_path_of(file), *owner)
+        return status.st_mode
+
+    if owner[0] != 0 and os.fstat(top).st_uid == 0:
+        _change_tree(top, change)
+
+
+def _change_tree(root: int, change: Callable[[int], int]) -> None:
+    """Call `change`, which returns a file's mode, for every file below `root` and then for `root` itself."""
+    pending = ["."]
+    while pending:
+        pending += _change_entries(root, pending.pop(), change)
+    change(root)
+
+
+def _change_entries(root: int, path: str, change: Callable[[int], int]) -> list[str]:
     """Change the entries of one directory, and return its subdirectories."""
     directory = _open(root, path, os.O_RDONLY | os.O_DIRECTORY)
     if directory is None:
@@ -52,7 +75,7 @@ def _change_entries(root: int, path: str, group: int) -> list[str]:
         for entry in entries:
             if (file := _open(directory, entry.name, os.O_PATH)) is not None:
                 with closing_descriptor(file):
-                    if stat.S_ISDIR(_change(file, group)):
+                    if stat.S_ISDIR(change(file)):
                         subdirectories.append(f"{path}/{entry.name}")
     return subdirectories
 

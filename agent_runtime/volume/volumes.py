@@ -4,6 +4,7 @@
                     _data/        what containers mount; created for the first container
                     sealed        the operation that is moving the volume to another node, if any
                     converted     the id of the cluster volume into which its files were copied
+                    seeded        exists if its first files came from a seed image
 
 As in Docker, an empty volume is populated with what its next container's image has at the mount target, so that
 non-root programs find the owner and mode that they need. Names with a leading dot are temporary: volumes being created
@@ -46,6 +47,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 _RECORD = "volume.json"
 SEAL: Final = "sealed"
 CONVERTED: Final = "converted"
+_SEEDED: Final = "seeded"
 DIRECTORY: Final = VolumeOrigin()
 
 
@@ -84,6 +86,7 @@ class Volumes:
         """Cached origins of mounted volumes (`mounted.py`), which every container start needs."""
         self.switching: set[str] = set()
         """The volumes that are being sealed, replaced or retired at this moment (`exclusion.py`)."""
+        self._seeding: set[str] = set()
 
     def prepare(self) -> None:
         """Create the directory and load the existing volumes."""
@@ -140,6 +143,8 @@ class Volumes:
         """Raise FailedPrecondition if a container must not be given the volume."""
         self.check_unsealed(name)
         self.check_not_lost(name)
+        if name in self._seeding:
+            raise FailedPrecondition(f"volume {name} is being filled from its seed image", remedy="Try again shortly.")
         if must_exist and not path_exists(self.root / name):
             raise FailedPrecondition(
                 f"volume {name} is no longer on this node",
@@ -174,6 +179,42 @@ class Volumes:
                 remedy=f"Remove it first: `pyswarm volume rm {name}`.",
             )
         return volume
+
+    def exists(self, name: str) -> bool:
+        return path_exists(self.root / name)
+
+    def create_seeded(self, name: str, labels: Mapping[str, str], files: int) -> None:
+        """Create a volume with a copy of the directory `files`, unless it exists. Callers take turns for each name.
+
+        After a power failure the volume is complete or absent. Raises FailedPrecondition if it is lost, and OSError.
+        """
+        self.create_root()
+        temporary = self.root / f".seed-{self._unique_suffix}-{next(self._removal_counter)}"
+        self._seeding.add(name)
+        try:
+            temporary.mkdir(mode=0o711)
+            write_volume(temporary, Volume(name, self._now(), dict(labels)))
+            (temporary / _SEEDED).touch()
+            (temporary / DATA).mkdir()
+            with directory_descriptor(temporary / DATA) as data:
+                copy_directory(files, "/", data)
+                syncfs(data)
+            with self._lock:
+                if self.exists(name):
+                    return
+                self.check_not_lost(name)
+                self._seeding.discard(name)
+                temporary.rename(self.root / name)
+            with directory_descriptor(self.root) as root:
+                os.fsync(root)
+            self._after_creation(name, "")
+        finally:
+            self._seeding.discard(name)
+            if path_exists(temporary):
+                remove_tree(str(temporary))
+
+    def is_seeded(self, name: str) -> bool:
+        return path_exists(self.root / name / _SEEDED)
 
     def set_origin(self, name: str, origin: VolumeOrigin) -> None:
         """Set a volume's origin before it is mounted. A volume that is not currently mounted may change its origin.

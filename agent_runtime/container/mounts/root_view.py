@@ -11,10 +11,12 @@ import stat
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 from pyswarm.agent_runtime.bundle import build, etc_files
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount
 from pyswarm.agent_runtime.container.descriptors import bind_source
+from pyswarm.agent_runtime.container.mounts import image_mounts
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel import mounts, rootfs_files
@@ -22,6 +24,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unshare
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.v1 import types_pb2 as types
 
 log = get_logger(__name__)
 
@@ -55,8 +58,11 @@ def view_of_files(
         mount("", "/", "", n.MS_REC | n.MS_SLAVE)
         root = _attached_rootfs(preparer, record, to_write=to_write)
         requested = build.build(record.id, record.config, record.created.image, preparer.host).mounts
+        images = image_mounts.image_mounts_of(record, preparer.host)
         for bind in requested:
-            if bind.type == "bind":
+            if bind.source in images:
+                _attach(bind, root, create_mount_point=False, open_source=partial(_image, record, images[bind.source]))
+            elif bind.type == "bind":
                 _attach(bind, root, create_mount_point=record.config.restartable)
         if record.etc_directory:
             options = ("bind", "ro" if record.config.read_only else "rw")
@@ -92,14 +98,34 @@ def _attached_rootfs(preparer: Preparer, record: ContainerRecord, *, to_write: b
     return root
 
 
-def _attach(bind: Mount, root: int, *, create_mount_point: bool, follow: bool = True) -> None:
+def _image(record: ContainerRecord, requested: types.Mount, bind: Mount) -> int:
+    """Return an image mount as the container left it. Raises FailedPrecondition if it was never mounted."""
+    if not os.path.exists(f"{bind.source}/{image_mounts.SUBPATH_FILE}"):
+        raise FailedPrecondition(f"the image mount on {bind.destination} was never mounted", remedy="")
+    tree = image_mounts.open_image_mount(record, requested, bind, owner=(0, 0))
+    try:
+        image_mounts.apply_options(bind, tree)
+    except BaseException:
+        os.close(tree)
+        raise
+    return tree
+
+
+def _attach(
+    bind: Mount,
+    root: int,
+    *,
+    create_mount_point: bool,
+    follow: bool = True,
+    open_source: Callable[[Mount], int] = bind_source,
+) -> None:
     """Attach a bind mount from the host. A source that no longer exists, such as a task's secrets, is skipped.
 
     `create_mount_point`: the container may never have run, so the mount point may be missing. `follow`: a symlink
     at the destination is followed, not covered.
     """
     try:
-        tree = bind_source(bind)
+        tree = open_source(bind)
     except FailedPrecondition as error:
         log.info("skipping a mount of an exited container", target=bind.destination, error=error)
         return

@@ -9,16 +9,17 @@ import os
 import posixpath
 import stat
 from collections.abc import Collection, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from pyswarm.agent_runtime.bundle import build
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_descriptor
 from pyswarm.agent_runtime.volume import SUBPATH_MARK
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
-from pyswarm.agent_runtime.volume.ownership import apply_group
+from pyswarm.agent_runtime.volume.ownership import apply_group, apply_owner
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.log import get_logger
 from pyswarm.common.specs.task_directory import FS_GROUP_MARKS
@@ -32,6 +33,7 @@ log = get_logger(__name__)
 _UNSUPPORTED_ERRNOS = frozenset({errno.EPERM, errno.EACCES, errno.EROFS, errno.EOPNOTSUPP})
 
 _BENEATH = n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS
+_IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 
 
 def needs_setup_at_start(config: pb.ContainerConfig) -> bool:
@@ -70,13 +72,52 @@ def create_nested_mount_points(
     files = {mount.destination for name, mount in mounts.items() if name not in directories}
     destinations = {mount.destination for mount in spec.mounts}
     for destination in sorted(destinations):
-        ancestor = posixpath.dirname(destination)
-        while ancestor not in destinations and ancestor != "/":
-            ancestor = posixpath.dirname(ancestor)
-        if ancestor in parents:
+        if (ancestor := enclosing_mount(destination, destinations)) in parents:
             directory, _, subpath = parents[ancestor].source.partition(SUBPATH_MARK)
             path = f"{subpath}/{destination.removeprefix(ancestor)}"
             _create(directory, path, f"the mount point {destination}", is_directory=destination not in files)
+
+
+def enclosing_mount(path: str, destinations: Collection[str]) -> str:
+    """Return the nearest of `destinations` above a path, or "/"."""
+    ancestor = posixpath.dirname(path)
+    while ancestor not in destinations and ancestor != "/":
+        ancestor = posixpath.dirname(ancestor)
+    return ancestor
+
+
+def writer_of(spec: Spec, rootfs: int, target: str) -> tuple[int, int]:
+    """Return the user and group that are expected to write in a mount.
+
+    An entrypoint that starts as root often changes to the user who owns the target in the image. Root can still write
+    that user's files, unless it lacks CAP_DAC_OVERRIDE.
+    """
+    user = spec.process.user
+    if user.uid == 0 and "CAP_DAC_OVERRIDE" in spec.process.capabilities.bounding:
+        with (
+            suppress(FileNotFoundError, NotADirectoryError),
+            closing_descriptor(openat2(rootfs, target, os.O_PATH | os.O_CLOEXEC, resolve=_IN_ROOT)) as hidden,
+        ):
+            status = os.fstat(hidden)
+            return status.st_uid, status.st_gid
+    return user.uid, user.gid
+
+
+def own_seeded_files(config: pb.ContainerConfig, spec: Spec, rootfs: int, volumes: Volumes) -> None:
+    """Give a seeded volume's files to the first user other than root who mounts them for writing. Raises OSError.
+
+    The container that created the volume may only read it, or may mount another subpath. `fs_group` takes precedence.
+    """
+    for mount in () if config.fs_group else config.mounts:
+        if mount.seed_image and not mount.read_only and volumes.is_seeded(mount.source):
+            with directory_descriptor(volumes.directory(mount.source)) as root:
+                try:
+                    top = openat2(root, mount.subpath or ".", os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)
+                except OSError as error:  # mounting it fails too, with a better message
+                    log.debug("failed to open a seeded volume's subpath", volume=mount.source, error=error)
+                    continue
+            with closing_descriptor(top):
+                apply_owner(top, writer_of(spec, rootfs, mount.target))
 
 
 def _needs_fs_group(mount: types.Mount) -> bool:

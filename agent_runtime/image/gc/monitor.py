@@ -65,7 +65,8 @@ class ImageGcMonitor:
         catalogue.references.origins.used([digest for digest, image in ids.items() if image in used], now)
 
     def _in_use(self) -> set[str]:
-        return {entry.record.created.image_id for entry in self._inventory} | self._inventory.recently_used_images
+        of_containers = {image_id for entry in self._inventory for image_id in entry.record.created.image_ids}
+        return of_containers | self._inventory.recently_used_images
 
     def _disk_usage(self) -> DiskUsage:
         disk = os.statvfs(self._paths.runtime)

@@ -40,20 +40,23 @@ class Change(NamedTuple):
     is_opaque: bool = False
 
 
-def changes(upper: int, below: Sequence[str] = (), mount_points: Collection[str] | None = None) -> list[Change]:
+def changes(
+    upper: int, below: Sequence[str] = (), mount_points: Collection[str] | None = None, *, skip: Collection[str] = ()
+) -> list[Change]:
     """Return the changes in a directory, sorted by bytes, with each directory before its contents.
 
     `below` are the lower layers, lowest first. `mount_points` is None if the directory does not belong to a container.
-    Raises OSError, FailedPrecondition.
+    Files and directories with a name in `skip` are left out. Raises OSError, FailedPrecondition.
     """
-    walk = _Walk(mount_points)
+    walk = _Walk(mount_points, skip)
     with opened_directory(upper, ".") as top:
         walk.content(top, "", below[::-1], in_opaque=False)
     return walk.changes
 
 
 class _Walk:
-    def __init__(self, mount_points: Collection[str] | None) -> None:
+    def __init__(self, mount_points: Collection[str] | None, skip: Collection[str]) -> None:
+        self._skip = skip
         self.changes: list[Change] = []
         self._links = {f"etc/{name}": target for name, target in LINKS.items()} if mount_points is not None else {}
         self._runtime_paths = (
@@ -71,7 +74,7 @@ class _Walk:
             )
         names = set(os.listdir(directory))
         hidden = {*_visible_names(below)} - names if in_opaque else set()
-        for name in sorted(names | hidden, key=os.fsencode):
+        for name in sorted((names | hidden).difference(self._skip), key=os.fsencode):
             if name in hidden:
                 self.changes.append(Change(path + name, ChangeKind.HIDDEN))
                 continue

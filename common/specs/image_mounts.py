@@ -1,0 +1,40 @@
+"""Rules about image mounts and volume seeds that managers, agents and clients share (pure)."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.proto.model.objects import WrittenFiles
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, TaskSpec, map_containers, mounts_of
+
+WRITTEN_PATHS_MAX: Final = 10
+"""How many of a task's written files are reported by name."""
+
+_DESCRIBED_PATHS_MAX: Final = 5
+
+
+def has_writable_image_mount(task: TaskSpec) -> bool:
+    return any(mount.writable for mount in mounts_of(task))
+
+
+def without_seeds(task: TaskSpec) -> TaskSpec:
+    """Return the task without its volumes' seed images, which do not matter once the volumes exist."""
+
+    def stripped(container: ContainerSpec) -> ContainerSpec:
+        return replace(container, mounts=tuple(replace(mount, seed_image="") for mount in container.mounts))
+
+    return map_containers(task, stripped) if any(mount.seed_image for mount in mounts_of(task)) else task
+
+
+def service_without_seeds(spec: ServiceSpec) -> ServiceSpec:
+    template = without_seeds(spec.task_template)
+    return spec if template is spec.task_template else replace(spec, task_template=template)
+
+
+def describe_written_files(files: WrittenFiles) -> str:
+    """Return a list such as `/app/a, /app/b and 3 more`. The paths are not escaped."""
+    paths = files.paths[:_DESCRIBED_PATHS_MAX]
+    text = ", ".join(paths) + (f" and {files.count - len(paths)} more" if files.count > len(paths) else "")
+    if not files.error:
+        return text
+    return f"{text}, and possibly others ({files.error})" if text else f"unknown files, if any ({files.error})"
