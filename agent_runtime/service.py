@@ -67,6 +67,7 @@ class RuntimeService(rpc.RuntimeServicer):
         self._missing_features = sorted(missing_features(parts.cgroups))
         self._cgroup_version = parts.cgroups.layout.version
         self._apparmor = parts.preparer.apparmor
+        self._host = parts.preparer.host
         self._tasks = tasks
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
@@ -177,7 +178,7 @@ class RuntimeService(rpc.RuntimeServicer):
                 request.reference, force=request.force, in_use=self._inventory.uses_image
             )
         except ImageInUse as error:
-            records = [entry.record for entry in self._inventory if entry.record.created.image_id == images[0].id]
+            records = [entry.record for entry in self._inventory if images[0].id in entry.record.created.image_ids]
             raise used_by(request.reference, {record.id: record.config for record in records}) from error
         for action in ["untag"] * len(untagged) + ["delete"] * len(deleted):
             self._emit_image_event(action, images[0].id, images[0].id)
@@ -292,6 +293,12 @@ class RuntimeService(rpc.RuntimeServicer):
 
     async def TopContainer(self, request: pb.ContainerId, context: Any) -> pb.TopContainerResponse:
         return await self._statistics.top(request.id)
+
+    async def ListWrittenFiles(self, request: pb.ListWrittenFilesRequest, context: Any) -> types.WrittenFiles:
+        from pyswarm.agent_runtime.container.mounts.written_files import written_files
+
+        records = [e.record for e in self._inventory if e.record.config.labels.get("pyswarm.task") == request.task_id]
+        return await asyncio.to_thread(written_files, records, self._host)
 
     async def ExecContainer(
         self, request_iterator: AsyncIterator[pb.ExecInput], context: Any
