@@ -22,7 +22,7 @@ from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.container import descriptors as opening
 from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
 from pyswarm.agent_runtime.container.logs.format import STDIN, STREAMS
-from pyswarm.agent_runtime.container.mounts import etc_mounts, volume_setup
+from pyswarm.agent_runtime.container.mounts import etc_mounts, image_mounts, volume_setup
 from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.state_directory import SPEC_FILE, StateDirectory
@@ -200,6 +200,7 @@ class Preparer:
         generated = etc_files.paths_to_mount(mount.destination for mount in (*requested, *spec.mounts))
         self._populate_volumes(record, rootfs)
         volume_setup.set_up_volumes(record.id, record.config, self.host, self.volumes)
+        volume_setup.own_seeded_files(record.config, spec, rootfs, self.volumes)
 
         cgroup_files = self.cgroups.attach_files(record.id)
         has_stdin = record.config.open_stdin and not spec.process.terminal
@@ -213,8 +214,13 @@ class Preparer:
             )
         terminal, extras = None, self.build_step_extras.get(record.id, _NO_EXTRAS)
         daemon_mounts = _daemon_mounts(spec, handover)
+        images, image_trees = image_mounts.image_mounts_of(record, self.host), {}
         for name, mount in daemon_mounts.items():
-            if mount.type == "devpts":
+            if mount.source in images:
+                owner = volume_setup.writer_of(spec, rootfs, mount.destination)
+                tree = image_mounts.open_image_mount(record, images[mount.source], mount, owner=owner)
+                opened_by_name[name] = image_trees[mount] = close_later(tree)
+            elif mount.type == "devpts":
                 opened_by_name[name] = close_later(opening.devpts(mount))
                 terminal, slave = map(close_later, opening.terminal_in(spec, opened_by_name[name]))
                 opened_by_name |= {"stdout": slave, "stderr": slave}
@@ -229,6 +235,9 @@ class Preparer:
         if record.config.mounts:
             own_roots = tuple(f"{path}/" for path in (record.config.task_directory, self.host.secrets) if path)
             volume_setup.create_nested_mount_points(spec, daemon_mounts, directories, own=own_roots)
+        if image_trees:
+            files = {mount.destination for name, mount in daemon_mounts.items() if name not in directories}
+            image_mounts.finish_image_mounts(spec, image_trees, files=files, generated=generated)
         granted = frozenset(spec.process.capabilities.bounding)
         seccomp = self.filter_for(record.config, granted)
         program = program_for(
