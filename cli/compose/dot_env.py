@@ -13,15 +13,19 @@ from collections import ChainMap
 from collections.abc import Mapping
 
 from pyswarm.cli.compose.document import FilePosition, failure
-from pyswarm.cli.compose.interpolation import Interpolation
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
 
 _BLANKS_AND_COMMENTS = re.compile(r"(?:\s|#[^\n]*+)*")
 _NAME = re.compile(r"(?:export[^\S\n]+)?(?P<name>[A-Za-z_][A-Za-z0-9_.-]*)[^\S\n]*(?P<separator>[=:]?)[^\S\n]*")
+_EXACT_NAME = re.compile(r"(?:export[^\S\n]+)?(?P<name>[\w.\[\]-]+)[^\S\n]*(?P<separator>[=:]?)[^\S\n]*")
 _SINGLE_QUOTED = re.compile(r"'(?P<text>[^'\\]*+(?:\\.[^'\\]*+)*)'", re.DOTALL)
 _DOUBLE_QUOTED = re.compile(r'"(?P<text>[^"\\]*+(?:\\.[^"\\]*+)*)"', re.DOTALL)
 _END = re.compile(r"[^\S\n]*(?:#[^\n]*)?(?:\n|\Z)")
 _LINE = re.compile(r"[^\n]*")
 _COMMENT = re.compile(r"(?:^|\s)#")
+_EXACT_COMMENT = re.compile(" #")
+_EXACT_ESCAPE = re.compile(r"\\(0[0-3][0-7]{2}|[^'])", re.DOTALL)
 _ESCAPE = re.compile(r"\\(0[0-7]{1,3}|.)", re.DOTALL)
 _ESCAPED_DOLLAR = "\0"
 """A placeholder for an escaped dollar sign during interpolation. No variable can contain this character."""
@@ -33,44 +37,63 @@ def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[
 
     Raises InvalidStackFile, which names file, line and column.
     """
+    return _parse(file, text, environment, Warnings(), is_exact=False)
+
+
+def parse_dot_env_exactly(file: str, text: str, environment: Mapping[str, str], warnings: Warnings) -> dict[str, str]:
+    """Like `parse_dot_env`, but with Compose's values even where they surprise, and a warning for unset variables.
+
+    `$2y$05$abc` loses `$abc`, and `NAME=#fff` has no comment. A project's passwords must not change on a cluster.
+    """
+    return _parse(file, text, environment, warnings, is_exact=True)
+
+
+def _parse(
+    file: str, text: str, environment: Mapping[str, str], warnings: Warnings, *, is_exact: bool
+) -> dict[str, str]:
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     values: dict[str, str] = {}
     variables = ChainMap(dict(environment), values)
-    interpolation = Interpolation(variables)
+    interpolation = Interpolation(variables, is_exact=is_exact)
     locations = _Positions(file, text)
     position = _skip(_BLANKS_AND_COMMENTS, text, 0)
     while position < len(text):
         location = locations.of(position)
-        name = _NAME.match(text, position)
+        name = (_EXACT_NAME if is_exact else _NAME).match(text, position)
         if name is None or not (name["separator"] or _END.match(text, name.end())):
             line = _LINE.match(text, position)
             raise failure(location, f'"{line[0] if line else ""}" is not a variable assignment', "Write NAME=VALUE.")
         position = name.end()
         if name["separator"]:
-            value, position = _value(text, position, interpolation, location)
+            value, position = _value(text, position, interpolation, location, is_exact=is_exact)
             interpolation.check_required()
             values[name["name"]] = value
         elif name["name"] in environment:
             values[name["name"]] = environment[name["name"]]
         position = _skip(_BLANKS_AND_COMMENTS, text, position)
+    interpolation.warn(IgnoredDotEnv(), warnings)
     return values
 
 
-def _value(text: str, start: int, interpolation: Interpolation, location: FilePosition) -> tuple[str, int]:
+def _value(
+    text: str, start: int, interpolation: Interpolation, location: FilePosition, *, is_exact: bool
+) -> tuple[str, int]:
     """Return the value that begins at `start`, and where it ends."""
     if text[start : start + 1] in ("'", '"'):
         is_double = text[start] == '"'
         quoted = (_DOUBLE_QUOTED if is_double else _SINGLE_QUOTED).match(text, start)
         if quoted is None:
             raise failure(location, "unterminated quoted value", "Add the closing quote, or remove the opening one.")
-        if _END.match(text, quoted.end()) is None:
+        if not is_exact and _END.match(text, quoted.end()) is None:
             raise failure(location, "unexpected text after the closing quote", "Put the whole value inside the quotes.")
         if not is_double:
             return quoted["text"].replace("\\'", "'"), quoted.end()
-        value = interpolation.text(_ESCAPE.sub(_unescape, quoted["text"]), location, is_lenient=True)
+        unescaped = (_EXACT_ESCAPE if is_exact else _ESCAPE).sub(_unescape, quoted["text"])
+        value = interpolation.text(unescaped, location, is_lenient=True)
         return value.replace(_ESCAPED_DOLLAR, "$"), quoted.end()
     end = _skip(_LINE, text, start)
-    return interpolation.text(_COMMENT.split(text[start:end], maxsplit=1)[0].strip(), location, is_lenient=True), end
+    value = (_EXACT_COMMENT if is_exact else _COMMENT).split(text[start:end], maxsplit=1)[0]
+    return interpolation.text(value.strip(), location, is_lenient=True), end
 
 
 def _unescape(escape: re.Match[str]) -> str:

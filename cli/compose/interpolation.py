@@ -52,10 +52,14 @@ class IgnoredDotEnv(Struct, frozen=True):
 
 
 class Interpolation:
-    """Substitutes variables from `environment`, and records which ones are unset, or required but missing."""
+    """Substitutes variables from `environment`, and records which ones are unset, or required but missing.
 
-    def __init__(self, environment: Mapping[str, str]) -> None:
+    With `is_exact`, a dollar sign that starts no variable does not protect the others in its value, as in Compose.
+    """
+
+    def __init__(self, environment: Mapping[str, str], *, is_exact: bool = False) -> None:
         self._environment = environment
+        self._is_exact = is_exact
         self.unset: list[tuple[str, FilePosition]] = []
         self._defaulted: list[tuple[str, FilePosition, str]] = []
         self._missing: list[InvalidStackFile] = []
@@ -84,7 +88,7 @@ class Interpolation:
                 return node
             plain_dollars = self._plain_dollars
             parts, gaps = self._parts(node.text, node.location)
-            if gaps and self._plain_dollars > plain_dollars:
+            if gaps and self._plain_dollars > plain_dollars and not self._is_exact:
                 # Compose would cut `$abc` off a password hash such as `$2y$05$abc`.
                 message = f"invalid interpolation: a literal dollar sign beside the unset variable {self.unset[-1][0]}"
                 raise failure(node.location, message, _REMEDY)
@@ -105,7 +109,7 @@ class Interpolation:
         if depth > _NESTING_MAX:
             raise failure(location, "variables nested too deeply", _REMEDY)
         # With a literal dollar sign present, only `${...}` is a variable: `$05$abc` does not expand `$abc`.
-        has_plain_dollars = is_lenient and _PLAIN_DOLLAR.search(text) is not None
+        has_plain_dollars = is_lenient and not self._is_exact and _PLAIN_DOLLAR.search(text) is not None
         result: list[str] = []
         gaps: list[int] = []
         position = length = 0

@@ -40,11 +40,11 @@ def _merged(key: str, base: Node, later: Node) -> Node:
     if key in _REPLACED_KEYS:
         return later
     if key in _PAIRS:
-        base, later = _as_table(base), _as_table(later)
+        base, later = as_table(base), as_table(later)
     if key in _LISTS:
-        base, later = _as_list(base), _as_list(later)
+        base, later = as_list(base), as_list(later)
     if key in ("depends_on", "networks") and Table in (type(base), type(later)):
-        base, later = _as_table(base), _as_table(later)
+        base, later = as_table(base), as_table(later)
     if isinstance(base, Table) and isinstance(later, Table):
         if _replaces(key, base, later):
             return later
@@ -86,7 +86,7 @@ def _replaces(key: str, base: Table, later: Table) -> bool:
     return key in ("healthcheck", "readiness") and is_disabled and len(later.entries) == 1
 
 
-def _as_table(node: Node) -> Node:
+def as_table(node: Node) -> Node:
     """Return a `- NAME=value` list as a mapping, so that both forms merge. Other nodes are returned unchanged."""
     if not isinstance(node, Sequence) or not all(isinstance(item, Scalar) for item in node.items):
         return node
@@ -100,7 +100,7 @@ def _as_table(node: Node) -> Node:
     return Table(entries, keys, node.location)
 
 
-def _as_list(node: Node) -> Node:
+def as_list(node: Node) -> Node:
     return Sequence((node,), node.location) if isinstance(node, Scalar) and not node.is_null else node
 
 

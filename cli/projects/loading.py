@@ -1,57 +1,106 @@
-"""Find and read the files of a Compose project. `cli/compose/project` interprets them."""
+"""Load a Compose project, and parse it into a stack. This reads the files; `cli/compose/project` interprets them."""
 
 import os
-import re
-from functools import reduce
+from collections.abc import Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from pyswarm.cli.commands.shared import read_text
-from pyswarm.cli.compose.dot_env import parse_dot_env
-from pyswarm.cli.compose.interpolation import Interpolation
-from pyswarm.cli.compose.loader import parse_document
-from pyswarm.cli.compose.merge import merge_tables
+from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.parse import StackFile
+from pyswarm.cli.compose.project.composition import ComposeFile, compose_files, parse_file
+from pyswarm.cli.compose.project.env_files import with_files_inlined
+from pyswarm.cli.compose.project.merging import without_duplicates
 from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.project.names import NAME_VARIABLE, project_names
 from pyswarm.cli.compose.project.parsing import stack_of_project
-from pyswarm.proto.errors import InvalidArgument
-
-_FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+from pyswarm.cli.compose.project.profiles import with_profiles
+from pyswarm.cli.compose.project.sources import Sources
+from pyswarm.cli.compose.project.volumes_from import with_volumes_from
+from pyswarm.cli.compose.secrets_configs import StackData
+from pyswarm.cli.projects.discovery import Discovery, ProjectFolder, discover, read_named_file
 
 
 class ProjectOptions(Struct, frozen=True):
-    """The values of `-f`, `--project-directory`, `--env-file`, `--profile` and `--name`; empty if not given."""
+    """The values of `-f`, `--project-directory`, `--env-file`, `--profile` and `--name`; empty if not given.
+
+    `services` are those that the command names. Their profiles are activated.
+    """
 
     files: tuple[str, ...] = ()
     directory: str = ""
     env_files: tuple[str, ...] = ()
     profiles: tuple[str, ...] = ()
     name: str = ""
+    services: tuple[str, ...] = ()
+
+
+class _NamedProject(NamedTuple):
+    """A project whose own files are parsed, but not yet interpolated."""
+
+    name: str
+    default_name: str
+    discovery: Discovery
+    files: list[ComposeFile]
+    sources: Sources
 
 
 def load_project(options: ProjectOptions) -> Project:
-    """Read the project. Raises InvalidStackFile, InvalidArgument, OSError."""
-    start = Path(options.directory)
-    files = options.files or tuple(str(start / name) for name in _FILE_NAMES if (start / name).is_file())[:1]
-    if not files:
-        raise InvalidArgument("no Compose file found", remedy="Specify one with -f FILE.")
-    directory = Path(options.directory or Path(files[0]).parent).absolute()
-    values: dict[str, str] = {}
-    for file in options.env_files or [str(path) for path in [directory / ".env"] if path.is_file()]:
-        values |= parse_dot_env(file, read_text(file), {**values, **os.environ})
-    environment = {**values, **os.environ}
-    interpolation = Interpolation(environment)
-    documents = [parse_document(read_text(file), file) for file in files]
-    tree = interpolation.tree(reduce(merge_tables, documents))
-    assert isinstance(tree, type(documents[0]))
-    default_name = re.sub(r"[^a-z0-9_-]", "", directory.name.lower())
-    return Project(options.name or default_name, default_name, str(directory), environment, tree, files=files)
+    """Read the project. Raises InvalidStackFile, InvalidArgument."""
+    name, default_name, discovery, files, sources = _named_project(options)
+    environment = {**discovery.environment, NAME_VARIABLE: name}
+    tree = without_duplicates(compose_files(files, environment, sources))
+    # Profiles come first, because the env files of an inactive service need not exist.
+    tree, inactive = with_profiles(tree, options.profiles or _listed_profiles(environment), options.services)
+    tree = with_volumes_from(with_files_inlined(tree, environment, sources), sources)
+    return Project(
+        name,
+        default_name,
+        str(discovery.directory),
+        environment,
+        tree,
+        inactive,
+        (*discovery.warnings, *sources.warnings.lines()),
+        tuple(map(sources.files.display_name, discovery.files)),
+    )
+
+
+def load_project_name(options: ProjectOptions) -> str:
+    """Return the name alone, which needs neither required variables nor env files. Raises like `load_project`."""
+    return _named_project(options).name
 
 
 def parse_project(project: Project) -> StackFile:
-    """Return the project's stack, with Compose's defaults. Its `warnings` include the project's.
+    """Return the project's stack, with Compose's defaults. Raises InvalidStackFile.
 
-    Raises InvalidStackFile.
+    Its `warnings` include the project's, and the files of its secrets and configs are absolute.
     """
-    return stack_of_project(project, lambda file: read_text(str(Path(project.directory, file))))
+    directory = Path(project.directory)
+    stack = stack_of_project(project, ProjectFolder(directory, {}).read)
+
+    def absolute(data: StackData) -> StackData:
+        return replace(data, file=str(directory / os.path.expanduser(data.file))) if data.file else data  # noqa: PTH111
+
+    return replace(stack, secrets=tuple(map(absolute, stack.secrets)), configs=tuple(map(absolute, stack.configs)))
+
+
+def _named_project(options: ProjectOptions) -> _NamedProject:
+    texts: dict[str, str] = {}
+    warnings = Warnings()
+    discovery = discover(options.files, options.directory, options.env_files, texts, warnings)
+    folder = ProjectFolder(discovery.directory, texts)
+    files = [
+        parse_file(
+            folder.relative(path), folder.display_name(path), read_named_file(folder, path, "-f or COMPOSE_FILE")
+        )
+        for path in discovery.files
+    ]
+    trees = (document.tree for file in files for document in file.documents)
+    name, default_name = project_names(options.name, trees, discovery.environment, discovery.directory.name)
+    return _NamedProject(name, default_name, discovery, files, Sources(folder, warnings))
+
+
+def _listed_profiles(environment: Mapping[str, str]) -> list[str]:
+    return [profile.strip() for profile in environment.get("COMPOSE_PROFILES", "").split(",")]

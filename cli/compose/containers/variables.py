@@ -115,7 +115,7 @@ def _from_files(
     if node is None:
         return
     for item in node.items if isinstance(node, Sequence) else (node,):
-        file, is_raw, is_required = _env_file(service, item, warnings)
+        file, is_raw, is_required = env_file_entry(service, item, warnings)
         compose_values: Mapping[str, str] = {}
         try:
             text = read_text(file)
@@ -149,7 +149,7 @@ def _read_as_compose(file: str, text: str, environment: Mapping[str, str]) -> Ma
         return {}
 
 
-def _env_file(service: Section, node: Node, warnings: Warnings) -> tuple[str, bool, bool]:
+def env_file_entry(service: Section, node: Node, warnings: Warnings) -> tuple[str, bool, bool]:
     """Return (path, whether it is read literally, whether it is required)."""
     if not isinstance(node, Table):
         return service.text_of("env_file", node), True, True

@@ -5,6 +5,7 @@ last of duplicate keys wins, as in kubectl, because public Helm charts generate 
 """
 
 import re
+from collections.abc import Mapping
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
 from pyswarm.cli.compose.loader.json_text import JsonParser, MalformedJson
@@ -21,16 +22,35 @@ def parse_document(text: str, file: str) -> Table:
     if not documents:
         remedy = "Write `services:` with at least one service, or check the command that should have printed the file."
         raise failure(FilePosition(file, 1, 1), "the file is empty", remedy)
-    if duplicates:
-        key, first, second = duplicates[0]
-        raise failure(second, f"duplicate key {key}", f"It is also on line {first.line}: remove one of them.")
+    _refuse_duplicates(duplicates)
     if len(documents) > 1:
         raise failure(
             documents[1][0],
             "the file has more than one YAML document",
             "Move each document to a separate file: -c A -c B.",
         )
-    _, root = documents[0]
+    return _root_table(documents[0][1])
+
+
+def parse_project_file(text: str, file: str) -> tuple[list[Table], Mapping[FilePosition, str]]:
+    """Return the documents of a Compose project's file, and the positions of its `!reset` and `!override` tags.
+
+    As in Docker Compose, the file may be empty or have several documents. Raises InvalidStackFile.
+    """
+    yaml = YamlParser(text.removeprefix("\ufeff"), file, is_compose=True, is_project=True)
+    documents, duplicates = _parse_with(yaml, text, file)
+    _refuse_duplicates(duplicates)
+    roots = (root for _, root in documents if not (isinstance(root, Scalar) and root.is_null))
+    return list(map(_root_table, roots)), yaml.merge_tags
+
+
+def _refuse_duplicates(duplicates: list[tuple[str, FilePosition, FilePosition]]) -> None:
+    if duplicates:
+        key, first, second = duplicates[0]
+        raise failure(second, f"duplicate key {key}", f"It is also on line {first.line}: remove one of them.")
+
+
+def _root_table(root: Node) -> Table:
     if not isinstance(root, Table):
         raise failure(
             root.location,
@@ -57,10 +77,15 @@ def _parse(
     text: str, file: str, *, is_compose: bool
 ) -> tuple[list[tuple[FilePosition, Node]], list[tuple[str, FilePosition, FilePosition]]]:
     """Return each document with the position of its start, and each duplicate key with both of its positions."""
+    return _parse_with(YamlParser(text.removeprefix("\ufeff"), file, is_compose=is_compose), text, file)
+
+
+def _parse_with(
+    yaml: YamlParser, text: str, file: str
+) -> tuple[list[tuple[FilePosition, Node]], list[tuple[str, FilePosition, FilePosition]]]:
     if len(text) > CHARACTERS_MAX:
         raise too_large(FilePosition(file, 1, 1), CHARACTERS_MAX, "characters")
     text = text.removeprefix("\ufeff")
-    yaml = YamlParser(text, file, is_compose=is_compose)
     if not _JSON_START.match(text):
         return yaml.documents(), yaml.duplicates
     json = JsonParser(text, file)

@@ -26,6 +26,7 @@ from pyswarm.proto.errors import InvalidStackFile
 
 _TYPE_TAGS = frozenset(f"tag:yaml.org,2002:{name}" for name in ("int", "float", "bool", "null"))
 _TAGS = _TYPE_TAGS | {"!", *(f"tag:yaml.org,2002:{name}" for name in ("str", "seq", "map"))}
+RESET, OVERRIDE = "!reset", "!override"
 _HELM_ACTION = re.compile(r"\{\{-? ?(?:\.Values|\.Release|\.Chart|include |template |if |range |with |toYaml )")
 
 
@@ -39,12 +40,18 @@ class _Anchor(NamedTuple):
 
 
 class YamlParser:
-    """Parses one text. `duplicates` collects (key, first position, second position); the last value wins."""
+    """Parses one text. `duplicates` collects (key, first position, second position); the last value wins.
 
-    def __init__(self, text: str, file: str, *, is_compose: bool) -> None:
+    With `is_project` the text is read as Docker Compose reads it: commands keep their comment lines, and `merge_tags`
+    collects the positions of the values that are tagged `!reset` or `!override`.
+    """
+
+    def __init__(self, text: str, file: str, *, is_compose: bool, is_project: bool = False) -> None:
         self._text = text
         self._file = file
         self._is_compose = is_compose
+        self._is_project = is_project
+        self.merge_tags: dict[FilePosition, str] = {}
         self._next: Any = None
         self._anchors: dict[str, _Anchor] = {}
         self._values = self._characters = self._deepest = 0
@@ -113,6 +120,8 @@ class YamlParser:
             if depth > DEPTH_MAX:
                 raise too_deep(location)
         tag = event.tag
+        if self._is_project and tag in (RESET, OVERRIDE):
+            self.merge_tags[location], tag = tag, None
         if tag is not None and tag not in _TAGS:
             raise failure(location, f"the YAML tag {tag} is not supported", "Remove the tag.")
         if type(event) is ScalarEvent:
@@ -163,7 +172,8 @@ class YamlParser:
             if name == "<<" and key.is_plain:
                 merged += _merge_sources(value, key.location)
                 continue
-            if name in COMMANDS and self._is_compose and getattr(event, "style", "") in ("|", ">"):
+            is_command = name in COMMANDS and self._is_compose and not self._is_project
+            if is_command and getattr(event, "style", "") in ("|", ">"):
                 lines = self._lines[event.start_mark.line + 1 : event.end_mark.line + 1]
                 value = replace(value, text=without_comments(event.value, lines))
             if name in keys:
