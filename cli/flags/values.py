@@ -28,6 +28,7 @@ _MOUNT_TYPES = {
     "cluster": MountType.VOLUME,
     "bind": MountType.BIND,
     "tmpfs": MountType.TMPFS,
+    "image": MountType.IMAGE,
     "npipe": MountType.BIND,
 }
 
@@ -111,16 +112,20 @@ def parse_mount(text: str) -> Mount:
         "mount",
         {"type", "source", "src", "target", "destination", "dst", "readonly", "ro", "tmpfs-size"}
         | {"volume-nocopy", "volume-driver", "bind-propagation", "volume-subpath", "tmpfs-mode"}
-        | {"bind-recursive", "bind-nonrecursive", "bind-create-src", "exclusive"},
-        flags=frozenset({"readonly", "ro", "volume-nocopy", "bind-nonrecursive", "bind-create-src", "exclusive"}),
+        | {"bind-recursive", "bind-nonrecursive", "bind-create-src", "exclusive", "image-subpath", "writable"},
+        flags=frozenset(
+            {"readonly", "ro", "volume-nocopy", "bind-nonrecursive", "bind-create-src", "exclusive", "writable"}
+        ),
         pairs=frozenset({"volume-opt", "volume-label"}),
     )
     kind = fields.get("type", "volume")
     if kind not in _MOUNT_TYPES:
         raise InvalidArgument(
             f'mount type "{kind}" is not supported yet',
-            remedy="Use type=volume, type=bind, type=tmpfs or type=cluster.",
+            remedy="Use type=volume, type=bind, type=tmpfs, type=image or type=cluster.",
         )
+    if (foreign := "volume-subpath" if kind == "image" else "image-subpath") in fields:
+        raise InvalidArgument(f'mount "{text}": {foreign} is not an option of type={kind}', remedy="Remove it.")
     mount = Mount(
         type=_MOUNT_TYPES[kind],
         source=fields.get("source", fields.get("src", "")),
@@ -130,7 +135,8 @@ def parse_mount(text: str) -> Mount:
         no_copy=_is_set(text, fields, "volume-nocopy"),
         volume=_volume(fields),
         create_source=_is_set(text, fields, "bind-create-src"),
-        subpath=fields.get("volume-subpath", ""),
+        subpath=fields.get("volume-subpath", fields.get("image-subpath", "")),
+        writable=_is_set(text, fields, "writable"),
         tmpfs_options=(f"mode={fields['tmpfs-mode']}",) if "tmpfs-mode" in fields else (),
         exclusive=_is_set(text, fields, "exclusive"),
     )

@@ -29,7 +29,8 @@ from pyswarm.common.rules.platforms import (
 from pyswarm.common.values.image_reference import is_pinned_from, parse_reference, pinned, without_digest
 from pyswarm.proto.errors import NotFound, PermissionDenied, Reason, SwarmError, Unavailable
 from pyswarm.proto.model.resources import LINUX
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, images_of
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, container_images_of, image_of_mount
+from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 
 T = TypeVar("T")
@@ -102,7 +103,7 @@ class ImagePinner:
         services: dict[str, list[str]] = {}
         for name, tag in tags.items():
             if when != NEVER and not (when == CHANGED and name in current):
-                services.setdefault(tag, []).append(name.partition("/")[0])
+                services.setdefault(tag, []).append(name.partition(" ")[0].partition("/")[0])
         resolved = await self._resolve_all(dict(sorted(services.items())), dry_run=dry_run) if services else {}
         pinned_specs = _with_digests(specs, tags, current, resolved)
         by_name, resolve_missing = {spec.name: spec for spec in deployed}, adds_platforms and when == ALWAYS
@@ -130,7 +131,9 @@ class ImagePinner:
         failed = {tag for tag, item in resolved.items() if not isinstance(item.image, str)}
         services: dict[str, list[str]] = {}
         for spec in result.specs:
-            for image in images_of(spec.task_template) if retained[spec.name] is None and when != NEVER else ():
+            for image in (
+                container_images_of(spec.task_template) if retained[spec.name] is None and when != NEVER else ()
+            ):
                 if "@" in image and image not in by_image and without_digest(image) not in failed:
                     services.setdefault(image, []).append(spec.name)
         warnings, use_registry = list(result.warnings), when in (ALWAYS, CHANGED)
@@ -240,12 +243,22 @@ class ImagePinner:
 
 
 def images_by_container(specs: Iterable[ServiceSpec]) -> dict[str, str]:
-    """Return the images by SERVICE for main containers, and by SERVICE/CONTAINER for companions."""
+    """Return the images by SERVICE for main containers, and by SERVICE/CONTAINER for companions.
+
+    The images of their mounts have keys such as `SERVICE (mount at /app)`.
+    """
     images = {}
     for spec in specs:
-        images[spec.name] = spec.task_template.container_spec.image
-        images |= {f"{spec.name}/{item.name}": item.container_spec.image for item in spec.task_template.companions}
+        containers = {spec.name: spec.task_template.container_spec}
+        containers |= {f"{spec.name}/{item.name}": item.container_spec for item in spec.task_template.companions}
+        for key, container in containers.items():
+            images[key] = container.image
+            images |= {_mount_key(key, mount): image for mount in container.mounts if (image := image_of_mount(mount))}
     return images
+
+
+def _mount_key(container_key: str, mount: Mount) -> str:
+    return f"{container_key} (mount at {mount.target})"
 
 
 def _no_response(registry: str) -> Unavailable:
@@ -280,9 +293,16 @@ def _with_digests(
     )
 
 
+def _with_mount_image(mount: Mount, image: str) -> Mount:
+    if not image:
+        return mount
+    return replace(mount, source=image) if mount.type is MountType.IMAGE else replace(mount, seed_image=image)
+
+
 def _with_images(spec: ServiceSpec, images: Mapping[str, str]) -> ServiceSpec:
     def with_image(container: ContainerSpec, key: str) -> ContainerSpec:
-        return replace(container, image=images.get(key, container.image))
+        mounts = tuple(_with_mount_image(mount, images.get(_mount_key(key, mount), "")) for mount in container.mounts)
+        return replace(container, image=images.get(key, container.image), mounts=mounts)
 
     template = spec.task_template
     companions = tuple(

@@ -82,9 +82,11 @@ def open_ports(record: ContainerView, image_ports: Iterable[str]) -> dict[str, l
 
 def mounts_json(container: pb.Container) -> list[Json]:
     """Return `Mounts`, without tmpfs mounts, which are listed in `HostConfig`."""
-    return [
-        _mount(entry) for entry in container.mounts if entry.mount.type != types_pb2.TMPFS or entry.mount.is_task_volume
-    ]
+    return [_mount(entry) for entry in container.mounts if not _is_tmpfs(entry.mount)]
+
+
+def _is_tmpfs(mount: types_pb2.Mount) -> bool:
+    return mount.type == types_pb2.TMPFS and not mount.is_task_volume and not mount.is_image
 
 
 def _mount(effective: pb.EffectiveMount) -> Json:
@@ -93,6 +95,8 @@ def _mount(effective: pb.EffectiveMount) -> Json:
     if mount.type == types_pb2.BIND:
         propagation = mount.propagation or ("rslave" if mount.rslave else "rprivate")
         return {"Type": "bind", "Source": mount.source, **common, "Propagation": propagation}
+    if mount.is_image:
+        return {"Type": "image", "Name": mount.source, "Source": "", **common, "RW": mount.writable, "Propagation": ""}
     if mount.is_task_volume:  # clients would look a volume up by its name
         return {"Type": "bind", "Source": effective.directory, **common, "Propagation": "rprivate"}
     volume = {"Name": mount.source, "Source": effective.directory, "Driver": effective.driver or "local"}

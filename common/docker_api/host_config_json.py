@@ -159,7 +159,10 @@ def _mounts(mounts: tuple[Mount, ...]) -> Json:
     for mount in mounts:
         if mount.type is MountType.TASK:
             continue  # Docker has no equivalent
-        if mount.type is MountType.TMPFS:
+        if mount.type is MountType.IMAGE:
+            options = _without_empty({"Subpath": mount.subpath})
+            others.append({"Type": "image", "Source": mount.source, "Target": mount.target, "ImageOptions": options})
+        elif mount.type is MountType.TMPFS:
             size = [f"size={mount.tmpfs_size_bytes}"] if mount.tmpfs_size_bytes else []
             tmpfs[mount.target] = ",".join([*(["ro"] if mount.read_only else ()), *size, *mount.tmpfs_options])
         elif not _has_short_form(mount):

@@ -31,6 +31,8 @@ OPTIONS: Final[Mapping[MountType, str]] = {
 def read_mount(kind: MountType, request: JsonObject) -> Mount:
     """Raises InvalidArgument."""
     mount = Mount(kind, request.text("Source"), request.text("Target"), request.flag("ReadOnly"))
+    if kind is MountType.IMAGE:
+        return replace(mount, subpath=request.inner("ImageOptions").text("Subpath"))
     read = {MountType.BIND: _bind, MountType.VOLUME: _volume, MountType.TMPFS: _tmpfs}[kind]
     mount = read(mount, request.inner(OPTIONS[kind]))
     return as_cluster_mount(mount) if request.text("Type").lower() == "cluster" else mount

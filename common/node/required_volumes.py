@@ -33,9 +33,12 @@ class RequiredVolumes:
         A volume that a user removed before recreating its service does not count: that is the usual way to start
         afresh.
         """
-        if path_exists(self._volumes / name) or (required := self.read().get(name)) is None:
+        if self.exists(name) or (required := self.read().get(name)) is None:
             return ""
         return "" if required.is_inherited and path_exists(self._removals / name) else required.service
+
+    def exists(self, name: str) -> bool:
+        return path_exists(self._volumes / name)
 
     def read(self) -> dict[str, RequiredVolume]:
         """A damaged or missing file counts as empty: the managers resend it."""

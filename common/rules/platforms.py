@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.resources import LINUX, WINDOWS, Platform, oci_architecture, platform_text
-from pyswarm.proto.model.spec import Placement, ServiceSpec, images_of
+from pyswarm.proto.model.spec import Placement, ServiceSpec, container_images_of
 
 Platforms = tuple[Platform, ...]
 
@@ -62,7 +62,7 @@ def asks_for_windows(placement: Placement) -> bool:
 
 
 def has_same_images(spec: ServiceSpec, deployed: ServiceSpec) -> bool:
-    return set(images_of(spec.task_template)) == set(images_of(deployed.task_template))
+    return set(container_images_of(spec.task_template)) == set(container_images_of(deployed.task_template))
 
 
 def reusable_platforms(
@@ -84,7 +84,7 @@ def common_platforms(spec: ServiceSpec, by_image: Mapping[str, Platforms]) -> Pl
 
     Raises InvalidArgument if they have none in common.
     """
-    resolved = {image: by_image[image] for image in images_of(spec.task_template) if by_image.get(image)}
+    resolved = {image: by_image[image] for image in container_images_of(spec.task_template) if by_image.get(image)}
     shared = tuple(p for p in next(iter(resolved.values()), ()) if all(p in other for other in resolved.values()))
     if resolved and not shared:
         details = "; ".join(
@@ -100,7 +100,7 @@ def common_platforms(spec: ServiceSpec, by_image: Mapping[str, Platforms]) -> Pl
 
 def without_stale_platforms(spec: ServiceSpec, deployed: ServiceSpec) -> ServiceSpec:
     """Drop the platforms carried over from the deployed spec if the update replaces a pinned image with a tag."""
-    image, old_image = images_of(spec.task_template)[0], images_of(deployed.task_template)[0]
+    image, old_image = spec.task_template.container_spec.image, deployed.task_template.container_spec.image
     is_carried_over = spec.task_template.placement.platforms == deployed.task_template.placement.platforms
     return with_platforms(spec, ()) if is_carried_over and "@" in old_image and "@" not in image else spec
 

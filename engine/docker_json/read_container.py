@@ -111,11 +111,12 @@ def _confinement(body: RecordingObject) -> Confinement | None:
 
 
 def _mount(body: RecordingObject) -> Mount:
-    kind = body.choice("Type", {**TYPES, "npipe": MountType.BIND}, MountType.BIND)
+    kind = body.choice("Type", {**TYPES, "image": MountType.IMAGE, "npipe": MountType.BIND}, MountType.BIND)
     if body.text("Type") == "npipe":
         check_named_pipe(body.text("Source"))
     body.choice("Consistency", _CONSISTENCIES, None)
-    for name in ("ClusterOptions", "ImageOptions", *(name for owner, name in OPTIONS.items() if owner is not kind)):
+    options = {**OPTIONS, MountType.IMAGE: "ImageOptions"}
+    for name in ("ClusterOptions", *(name for owner, name in options.items() if owner is not kind)):
         if body.value(name):
             raise body.unsupported(
                 name, f"A mount of type {kind.name.lower()} does not take these options: remove them."

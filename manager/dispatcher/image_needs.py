@@ -10,6 +10,7 @@ from functools import lru_cache
 from msgspec import Struct
 
 from pyswarm.common.rules.image_retention import FOR_A_ROLLBACK, FOR_A_TASK, FOR_THE_CLUSTER, retention_key
+from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.manager.dispatcher.assignments import AssignedTask
 from pyswarm.manager.dispatcher.volume_jobs import arriving_images
 from pyswarm.manager.store.snapshot import Snapshot
@@ -43,7 +44,9 @@ def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask])
     for assigned in tasks:
         task = assigned.task
         if presence := _image_state_for(task):
-            for image in images_of(assigned.revision.task_template):
+            # A node pulls a seed image only if it lacks the volume, so a prepared task does not show that it has it.
+            template = assigned.revision.task_template
+            for image in images_of(template if presence is NodeImageState.NEEDED else without_seeds(template)):
                 presences[image] = max(presence, presences.get(image, presence))
         if task.is_live:
             services[task.service_id] = None
@@ -52,7 +55,7 @@ def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask])
     needs: dict[str, ImageNeed] = {}
     for service in filter(None, map(snapshot.service, services)):
         if service.previous_spec is not None:
-            for image in images_of(service.previous_spec.task_template):
+            for image in images_of(without_seeds(service.previous_spec.task_template)):
                 needs[_key(image)] = ImageNeed(image, FOR_A_ROLLBACK, NodeImageState.UNKNOWN)
     for image, presence in presences.items():
         other = needs.get(_key(image))

@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.served_ports import LISTENERS_MAX
+from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.store.changes import Plan, Update
@@ -20,13 +21,14 @@ from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.transitions import Actor, may_change
-from pyswarm.proto.model.objects import Listeners, Task, TaskStatus
+from pyswarm.proto.model.objects import Listeners, Task, TaskStatus, WrittenFiles
 from pyswarm.proto.model.reasons import AGENT_CODES, ReasonCode, StateReason
 from pyswarm.proto.model.states import TaskState
 
 TEXT_MAX: Final = 2_000
 """The maximum stored length of a message, of an error, and of all arguments of a reason together."""
 
+_PATH_MAX: Final = 256
 ID_MAX: Final = 64
 """The maximum stored length of a container id, and of a node condition's type."""
 
@@ -64,6 +66,8 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             status = replace(status, host_ports=_valid_host_ports(snapshot, task, status.host_ports))
         if status.listeners is not None and not _can_store_listeners(snapshot, status.listeners):
             status = replace(status, listeners=None)
+        if status.discarded_files is not None:
+            status = replace(status, discarded_files=_storable_files(snapshot, status.discarded_files))
         if status.reason is not None:
             status = replace(status, reason=storable(snapshot, _bounded(status.reason)))
         if not may_change(task.state, status.state, Actor.AGENT):
@@ -94,6 +98,12 @@ def _can_store_listeners(snapshot: Snapshot, listeners: Listeners) -> bool:
     ports = (*listeners.ports, *listeners.loopback_ports)
     is_valid = len(ports) <= LISTENERS_MAX and all(0 < port <= 65535 for port in ports)
     return is_valid and can_store(snapshot, "TaskStatus.listeners")
+
+
+def _storable_files(snapshot: Snapshot, files: WrittenFiles) -> WrittenFiles | None:
+    paths = tuple(path[:_PATH_MAX] for path in files.paths[:WRITTEN_PATHS_MAX])
+    bounded = WrittenFiles(paths, max(files.count, len(paths)), files.error[:TEXT_MAX])
+    return bounded if can_store(snapshot, "TaskStatus.discarded_files") else None
 
 
 def _truncated(status: TaskStatus) -> TaskStatus:

@@ -11,6 +11,7 @@ from pyswarm.common.rules.agent_features import SPEC_TEMPLATES, template_feature
 from pyswarm.common.rules.windows import check_windows_settings
 from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.common.specs.backup_labels import labelled_mounts, policy_of
+from pyswarm.common.specs.image_mounts import service_without_seeds
 from pyswarm.common.specs.volume_options import CLUSTER
 from pyswarm.manager.allocator.ports import allocate_ports
 from pyswarm.manager.allocator.virtual_ips import allocate_virtual_ips
@@ -223,7 +224,11 @@ def changed_service(
     ports = allocate_ports(snapshot, spec, service)
     affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
     is_job = spec.mode.is_job
-    has_changed = replace(spec, depends_on=()) != replace(service.spec, depends_on=())
+    unseeded, unseeded_before = service_without_seeds(spec), service_without_seeds(service.spec)
+    has_changed = replace(unseeded, depends_on=()) != replace(unseeded_before, depends_on=())
+    previous_spec = service.spec if affects_tasks else _rollback_spec(service, spec)
+    if affects_tasks and unseeded == unseeded_before and not rollback:
+        previous_spec = service.previous_spec or previous_spec  # a change of seed images is no version to go back to
     runs_again = is_job and spec.schedule is None and has_changed
     keeps_schedule = spec.schedule == service.spec.schedule
     state = UpdateState.ROLLBACK_STARTED if rollback else UpdateState.UNSET
@@ -231,14 +236,14 @@ def changed_service(
         service,
         spec=spec,
         as_sent=as_sent,
-        previous_spec=service.spec if affects_tasks else _rollback_spec(service, spec),
+        previous_spec=previous_spec,
         ports=ports,
         virtual_addresses=allocate_virtual_ips(snapshot, spec, service),
         spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,
         # Only a change of tasks begins an update; the reconciler stamps its start.
         update_status=UpdateStatus(state) if affects_tasks and not is_job else service.update_status,
         # Any change runs a job again (SwarmKit controlapi/service.go), unless it has a schedule, or only its
-        # dependencies have changed.
+        # dependencies or seed images have changed.
         job_status=JobStatus(iteration=service.job_status.iteration + 1) if runs_again else service.job_status,
         runs=() if runs_again else service.runs,
         cron=service.cron if keeps_schedule else CronStatus(forced=_last_force_update(service)),

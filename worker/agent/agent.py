@@ -61,6 +61,7 @@ class Agent:
         volume_jobs: DependencyStore | None = None,
         on_cluster_mount: Callable[[], None] = lambda: None,
         affected_service: Callable[[str], str] = lambda _volume: "",
+        has_volume: Callable[[str], bool] = lambda _volume: False,
     ) -> None:
         """`volumes` records which volumes hold services' data. Without `layers`, images come only from registries."""
         self.images = Images(runtime, layers)
@@ -80,6 +81,7 @@ class Agent:
             node=node,
             acquire_mounts=self._writers.acquire,
             affected_service=affected_service,
+            has_volume=has_volume,
         )
         self._resource_kinds = resource_kinds(self._context)
         self._stores: dict[str, DependencyStore] = {"payload": secrets, "logins": self.images.logins}

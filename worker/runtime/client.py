@@ -5,15 +5,17 @@ from pathlib import Path
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rules.runtime_features import check_runtime_features, required_runtime_features
-from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.logins import ANONYMOUS, Login
+from pyswarm.proto.model.objects import WrittenFiles
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult
 
 CREATE_SECONDS = 60.0
 STATS_SECONDS = 5.0
+WRITTEN_FILES_SECONDS = 10.0
 STOP_MARGIN_SECONDS = 30.0
 """Added to a stop's grace period, for SIGKILL and cleanup."""
 EXEC_MARGIN_SECONDS = 90.0
@@ -86,6 +88,10 @@ class RuntimeClient:
     async def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:
         request = pb.ReportHealthRequest(id=container_id, health=health)
         return await self.stub.ReportHealth(request, timeout=CREATE_SECONDS)
+
+    async def written_files(self, task_id: str) -> WrittenFiles:
+        request = pb.ListWrittenFilesRequest(task_id=task_id)
+        return from_message(await self.stub.ListWrittenFiles(request, timeout=WRITTEN_FILES_SECONDS), WrittenFiles)
 
     async def containers(self) -> list[pb.Container]:
         return list((await self.stub.ListContainers(pb.ListContainersRequest())).containers)

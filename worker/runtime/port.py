@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from pyswarm.proto.model.logins import ANONYMOUS, Login
+from pyswarm.proto.model.objects import WrittenFiles
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 OUTPUT_BYTES = 4096
@@ -54,6 +55,9 @@ class RuntimePort(Protocol):
 
     async def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:
         """Report the result of a container's health check. Raises FailedPrecondition if it is not running."""
+
+    async def written_files(self, task_id: str) -> WrittenFiles:
+        """Return what the containers of a task have written in their writable image mounts."""
 
     async def containers(self) -> list[pb.Container]: ...
 

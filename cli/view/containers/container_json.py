@@ -71,6 +71,8 @@ def _mount(mount: types_pb2.Mount, volume: StoredVolume | None) -> Json:
         "Destination": mount.target,
         "RW": not mount.read_only,
     }
+    if mount.is_image:
+        return {**result, "Type": "image", "RW": mount.writable}
     if mount.type != types_pb2.VOLUME:
         return result
     name, directory = (mount.source, "") if volume is None else (volume.name, volume.directory)

@@ -9,6 +9,7 @@ and even if the service's update is held up. Changes that also affect the contai
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import without_cluster_options
+from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.manager.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task
@@ -30,10 +31,10 @@ def with_current_version(snapshot: Snapshot, service: Service, task: Task) -> Ta
 def differs_only_in_placement(revision: Revision, service: Service) -> bool:
     """Whether a revision differs from the service's current spec only in where its tasks may run.
 
-    Files that are replaced in place, and the options of cluster volumes, are ignored too.
+    Files that are replaced in place, the options of cluster volumes, and seed images are ignored too.
     """
     if revision.ports != service.ports:
         return False
-    template = without_cluster_options(service.spec.task_template)
-    old = with_in_place_files(without_cluster_options(revision.task_template), template)
+    template = without_cluster_options(without_seeds(service.spec.task_template))
+    old = with_in_place_files(without_cluster_options(without_seeds(revision.task_template)), template)
     return replace(old, placement=Placement()) == replace(template, placement=Placement())

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.kinds import nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
@@ -92,7 +93,7 @@ def start_move(
     reason: str = "",
 ) -> list[Change]:
     services = services_using(snapshot, [volume.name for volume in volumes], volumes[0].node_id)
-    images = {image for service in services for image in images_of(service.spec.task_template)}
+    images = {image for service in services for image in images_of(without_seeds(service.spec.task_template))}
     operation = replacing_operation(OperationKind.MOVE, volumes, destination.id, now, new_id)
     operation = replace(operation, phase=OperationPhase.FETCHING, reason=reason, images=tuple(sorted(images)))
     return list(start_changes(snapshot, operation, volumes))

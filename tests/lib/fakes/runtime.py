@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.logins import ANONYMOUS, Login
+from pyswarm.proto.model.objects import WrittenFiles
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.runtime.port import ExecResult
@@ -30,6 +31,7 @@ class FakeRuntime:
         self.image_health = types_pb2.HealthConfig()
         self.exec_answer = ExecResult(0)
         self.executed: list[tuple[str, ...]] = []
+        self.written: dict[str, WrittenFiles] = {}
         self.reported: list[pb.ContainerHealth] = []
 
     def _called(self, method: str) -> None:
@@ -116,6 +118,10 @@ class FakeRuntime:
         self._require_alive(container_id)
         self.executed.append(tuple(args))
         return self.exec_answer
+
+    async def written_files(self, task_id: str) -> WrittenFiles:
+        self._called("written_files")
+        return self.written.get(task_id, WrittenFiles())
 
     async def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:
         self._called("report_health")

@@ -91,7 +91,7 @@ LogDriver: name options
 Login: password identity_token registry_token
 ManagedVolume: node_id node_name former_node_ids verify_error sealed_by
 ManagerStatus: raft_id addr
-Mount: target propagation subpath tmpfs_options
+Mount: target propagation subpath tmpfs_options seed_image
 Move: why
 NetworkReference: aliases options ready_aliases task_aliases
 NetworkSpec: labels driver options ipam_options
@@ -128,6 +128,7 @@ Tuning: cpuset_cpus cpuset_mems swappiness cgroup_parent
 Ulimit: name
 UpdateConfig: canary
 UpdateStatus: message
+WrittenFiles: paths error
 UserKey: label
 UserSpec: name stacks domains
 VirtualAddress: address

@@ -34,6 +34,8 @@ class TaskContext(Struct, frozen=True):
     """`WriterGuard.acquire`: returns why a task may not start its container yet, or ""."""
     affected_service: Callable[[str], str] = lambda _volume: ""
     """`RequiredVolumes.affected_service`: returns the service whose data has vanished with a volume, or ""."""
+    has_volume: Callable[[str], bool] = lambda _volume: False
+    """Whether a `local` volume of this name exists on the node."""
 
     def template_values(self, task: AcceptedTask) -> dict[str, str]:
         """Return the placeholder values of a task that has joined its networks, possibly under a previous agent."""

@@ -11,9 +11,10 @@ from functools import partial
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_faults import node_condition_of
+from pyswarm.common.specs.image_mounts import describe_written_files, has_writable_image_mount
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
-from pyswarm.proto.model.objects import TaskStatus
+from pyswarm.proto.model.objects import TaskStatus, WrittenFiles
 from pyswarm.proto.model.reasons import ReasonCode, Why, as_wait
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import TaskState
@@ -222,9 +223,9 @@ class TaskController:
                 reason, container = companions.failure(index)
                 await self._unpublish_ports()
                 await self._end_containers()
-                self._record_state(TaskState.FAILED, "failed", reason, container=container)
+                await self._record_end(TaskState.FAILED, "failed", reason, container=container)
             case Step.REBOOTED, _:
-                self._record_state(TaskState.FAILED, "failed", "the machine went down after the task was prepared")
+                await self._record_end(TaskState.FAILED, "failed", "the machine went down after the task was prepared")
             case _:
                 return await self._perform(step, checks, group)
         return True
@@ -263,11 +264,11 @@ class TaskController:
                 await self._stop()
             case Step.CANCEL:
                 await self._stop_pending_start()
-                self._record_state(TaskState.SHUTDOWN, "shutdown")
+                await self._record_end(TaskState.SHUTDOWN, "shutdown")
             case Step.RECORD_EXIT:
                 await self._record_exit(was_requested=False)
             case Step.LOST:
-                self._record_state(TaskState.FAILED, "failed", "the container is gone")
+                await self._record_end(TaskState.FAILED, "failed", "the container is gone")
             case Step.RELEASE:
                 await self._resources.release_after_exit()
             case _:
@@ -285,7 +286,8 @@ class TaskController:
             return
         if (pulled := prepared.images.get(self.task_id)) is not None:
             self._health.image = pulled.image
-            self._remark = pulled.remark or next((i.remark for i in prepared.images.values() if i.remark), "")
+            images = (pulled, *prepared.images.values(), *prepared.mounted_images.values())
+            self._remark = next((image.remark for image in images if image.remark), "")
         self._container.observe_response(prepared.containers[self.task_id])
         if self._companions is not None:
             self._companions.take_prepared(prepared)
@@ -397,7 +399,7 @@ class TaskController:
             )
         await self._end_containers()
         if self._container.latest is None:
-            self._record_state(TaskState.SHUTDOWN, "shutdown")  # only companions were left
+            await self._record_end(TaskState.SHUTDOWN, "shutdown")  # only companions were left
         else:
             await self._record_exit(was_requested=True)
 
@@ -408,7 +410,7 @@ class TaskController:
         await self._unpublish_ports()
         await self._end_containers()
         error = ReasonCode.UNHEALTHY.of(output=output) if output else "task: unhealthy container"
-        self._record_state(TaskState.FAILED, "failed", error)
+        await self._record_end(TaskState.FAILED, "failed", error)
 
     @property
     def _is_anything_alive(self) -> bool:
@@ -440,7 +442,7 @@ class TaskController:
         container = self._container.latest
         assert container is not None, "an ended task has a container"
         await self._context.network.unpublish(self.task_id)
-        self._record_state(*final_status(container, was_requested=was_requested))
+        await self._record_end(*final_status(container, was_requested=was_requested))
 
     async def _fail(self, reason: str, node_condition: str) -> None:
         """Stop the task's containers and mark it FAILED, or REJECTED if it never ran."""
@@ -448,7 +450,9 @@ class TaskController:
             self._end_checks()
             await self._stop_after_failure()
             rejected = self._record.state < TaskState.STARTING
-            self._record_state(TaskState.REJECTED if rejected else TaskState.FAILED, "failed", reason, node_condition)
+            await self._record_end(
+                TaskState.REJECTED if rejected else TaskState.FAILED, "failed", reason, node_condition
+            )
         else:
             log.error("failed to clean up after a task; retrying", task=self.task_id, reason=reason)
             await asyncio.sleep(RETRY_SECONDS)
@@ -473,6 +477,8 @@ class TaskController:
                 await self._end_containers()
             except NotFound:
                 log.debug("the container was already removed", task=self.task_id)
+        if not self._record.state.is_terminal:
+            await self._discarded_files()
         await self._resources.release()
         self._record.forget()
         log.info("task removed", task=self.task_id)
@@ -482,7 +488,7 @@ class TaskController:
         if self._record.state in (TaskState.PREPARING, TaskState.STARTING) and self.status.err != str(reason):
             self._record_state(self._record.state, self.status.message, reason)
 
-    def _record_state(
+    async def _record_end(
         self,
         state: TaskState,
         message: Why,
@@ -491,10 +497,45 @@ class TaskController:
         *,
         container: pb.Container | None = None,
     ) -> None:
+        """Record a final state, with the files that the task leaves behind in its writable image mounts."""
+        container = self._container.latest if container is None else container
+        files = await self._discarded_files()
+        self._record_state(state, message, err, node_condition, container=container, discarded_files=files)
+
+    async def _discarded_files(self) -> WrittenFiles | None:
+        """Log and return what an ended task has written in its image mounts; None if nothing."""
+        if self._record.state < TaskState.STARTING or not has_writable_image_mount(self.spec):
+            return None
+        try:
+            files = await self._context.runtime.written_files(self.task_id)
+        except SwarmError as error:
+            files = WrittenFiles(error=error.message)  # the task's end is reported all the same
+        if files == WrittenFiles():
+            return None
+        log.warning(
+            "files that a task wrote in its image mounts are discarded with it",
+            task=self.task_id,
+            service=self._record.accepted.service_name,
+            files=describe_written_files(files),
+        )
+        return files
+
+    def _record_state(
+        self,
+        state: TaskState,
+        message: Why,
+        err: Why = "",
+        node_condition: str = "",
+        *,
+        container: pb.Container | None = None,
+        discarded_files: WrittenFiles | None = None,
+    ) -> None:
         """Record a state, with the exit code of `container` (by default the main container)."""
         self._wait.end()
         container = self._container.latest if container is None else container
-        self._record.record_state(state, message, err, container=container, node_condition=node_condition)
+        self._record.record_state(
+            state, message, err, container=container, node_condition=node_condition, discarded_files=discarded_files
+        )
         if state.is_terminal:
             self._end_checks()
             self._finished.set()

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import machine_identity, read_stat
 from pyswarm.common.rules.task_waits import PHASES
-from pyswarm.proto.model.objects import ContainerStatus, Listeners, TaskStatus
+from pyswarm.proto.model.objects import ContainerStatus, Listeners, TaskStatus, WrittenFiles
 from pyswarm.proto.model.reasons import WAIT_CODES, StateReason, Why
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec, configs_of, named_containers, secrets_of
 from pyswarm.proto.model.states import TaskState
@@ -74,7 +74,14 @@ class TaskRecord:
         self.accepted = replace(self.accepted, task=replace(self.accepted.task, drain_connections_until=0))
 
     def record_state(
-        self, state: TaskState, message: Why, err: Why = "", *, container: pb.Container | None, node_condition: str = ""
+        self,
+        state: TaskState,
+        message: Why,
+        err: Why = "",
+        *,
+        container: pb.Container | None,
+        node_condition: str = "",
+        discarded_files: WrittenFiles | None = None,
     ) -> None:
         """Record a state, then report it.
 
@@ -95,6 +102,7 @@ class TaskRecord:
             host_ports=self.status.host_ports,
             # An ended task's listeners are kept only if they explain why its update failed.
             listeners=self.status.listeners if state <= TaskState.RUNNING or self.unserved_ports else None,
+            discarded_files=discarded_files,
         )
         if state <= TaskState.STARTING:
             self._journal.write(replace(self.accepted, status=status))

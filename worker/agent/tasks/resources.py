@@ -44,6 +44,8 @@ class Prepared(Struct, frozen=True):
     """What has been prepared so far. The mappings are by container id."""
 
     images: Mapping[str, PulledImage] = {}
+    mounted_images: Mapping[str, PulledImage] = {}
+    """By the `source` of the image mounts."""
     joined: JoinedNetwork | None = None
     files: Mapping[str, tuple[Mount, ...]] = {}
     task_directory: str = ""
@@ -75,20 +77,38 @@ class ImageResource:
     outlives_task = True
 
     def __init__(self, context: TaskContext) -> None:
+        self._context = context
         self._images = context.images
 
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         pulled: dict[str, PulledImage] = {}
         for member in members_of(task):
-            if member.spec.image not in pulled:
-                with with_companion_in_errors(member, suffix=True):
-                    pulled[member.spec.image] = await self._pull(member.spec.image, prepared)
-        return replace(prepared, images={member.id: pulled[member.spec.image] for member in members_of(task)})
+            sources = [mount.source for mount in member.spec.mounts if mount.type is MountType.IMAGE]
+            for reference in (member.spec.image, *sources):
+                if reference not in pulled:
+                    with with_companion_in_errors(member, suffix=True):
+                        pulled[reference] = await self._pull(reference, prepared)
+        for reference in self._needed_seeds(task):
+            await self._pull(reference, prepared, is_seed=True)
+        return replace(
+            prepared,
+            images={member.id: pulled[member.spec.image] for member in members_of(task)},
+            mounted_images={m.source: pulled[m.source] for m in mounts_of(task.spec) if m.type is MountType.IMAGE},
+        )
 
-    async def _pull(self, reference: str, prepared: Prepared) -> PulledImage:
+    def _needed_seeds(self, task: AcceptedTask) -> list[str]:
+        """Return the seed images of the volumes that the node lacks. The others may no longer exist anywhere."""
+        if not (mounts := [mount for mount in mounts_of(task.spec) if mount.seed_image]):
+            return []
+        values = template_values(task, self._context.node_id, self._context.node)
+        seeds = [(render_placeholders(mount.source, values), mount.seed_image) for mount in mounts]
+        return sorted({image for name, image in seeds if is_volume_name(name) and not self._context.has_volume(name)})
+
+    async def _pull(self, reference: str, prepared: Prepared, *, is_seed: bool = False) -> PulledImage:
         prepared.report_wait(self._images.status(reference).reason)
         try:
-            return await self._images.for_task(reference)
+            # A seed is copied only once, so no other image with its tag may stand in for it.
+            return await (self._images.fetch(reference) if is_seed else self._images.for_task(reference))
         except (NotFound, PermissionDenied) as error:
             # Scripts look for Docker's wording in `service ps`.
             message = f"No such image: {reference}: {error.message}"
@@ -235,6 +255,9 @@ class ContainerResource:
         )
         if image.is_substitute:
             config.image = image.image.id
+        for mount in config.mounts:
+            if mount.is_image and (mounted := prepared.mounted_images[mount.source]).is_substitute:
+                mount.source = mounted.image.id
         if member.spec.secrets:
             variables = context.secrets.variables(task.task.id, member.spec, container=member.companion_name)
             config.secret_variables.extend(variables)
@@ -270,6 +293,8 @@ def runtime_wait_reason(member: TaskMember, verb: str, *, fs_group: str = "") ->
         if mount.type is MountType.VOLUME and mount.volume and (mount.volume.driver or mount.volume.options)
     ]
     reason = f"waiting for the runtime to {verb} {member.label}"
+    if verb == "create" and any(mount.seed_image for mount in member.spec.mounts):
+        return f"{reason}, which fills new volumes from their seed images"
     if volumes:
         return f"{reason} with volume {', '.join(volumes)}"
     may_walk_volumes = fs_group and any(mount.type is MountType.VOLUME for mount in member.spec.mounts)

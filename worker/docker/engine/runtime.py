@@ -13,6 +13,7 @@ from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.logins import ANONYMOUS, Login
+from pyswarm.proto.model.objects import WrittenFiles
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.docker.engine.client import EngineClient
@@ -230,6 +231,9 @@ class EngineRuntime:
         container.health.CopyFrom(health)
         self._own.health[container_id] = container.health
         return container
+
+    async def written_files(self, task_id: str) -> WrittenFiles:  # noqa: ARG002
+        return WrittenFiles()  # an Engine node gets no task with an image mount
 
     async def containers(self) -> list[pb.Container]:
         return await self._own.all()
