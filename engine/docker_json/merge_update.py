@@ -16,11 +16,13 @@ from msgspec.structs import replace
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.common.specs.gpu_reservations import task_problems, with_gpus_reserved
+from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.engine.docker_json.docker_form import at, docker_spec, is_hidden, without
 from pyswarm.engine.docker_json.read_service import read_service
 from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.networks import NetworkReference
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, without_unused_headers
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, without_unused_headers
+from pyswarm.proto.model.states import MountType
 
 S = TypeVar("S", bound=Struct)
 
@@ -43,6 +45,7 @@ _FIELDS_ADDED_IN: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
     ),
     (1, 45): (f"{_CONTAINER}.Mounts.VolumeOptions.Subpath",),
     (1, 46): (f"{_CONTAINER}.OomScoreAdj", f"{_CONTAINER}.Mounts.TmpfsOptions.Options"),
+    (1, 48): (f"{_CONTAINER}.Mounts.ImageOptions",),
     (1, 52): ("TaskTemplate.Resources.SwapBytes", "TaskTemplate.Resources.MemorySwappiness"),
 }
 """The fields that each API version added. Older clients drop them unintentionally when they update a service."""
@@ -117,8 +120,17 @@ def _made_consistent(merged: ContainerSpec, stored: ContainerSpec) -> ContainerS
         # A variable can only refer to earlier ones, and Docker's CLI sorts them.
         positions = {name: position for position, name in enumerate(_variables(stored.env))}
         env = tuple(sorted(env, key=lambda entry: positions.get(entry.partition("=")[0], len(positions))))
-    mounts = tuple(replace(m, create_subpath=m.create_subpath and bool(m.subpath)) for m in merged.mounts)
+    mounts = tuple(map(_consistent_mount, merged.mounts))
     return replace(merged, env=env, mounts=mounts, healthcheck=without_unused_headers(merged.healthcheck))
+
+
+def _consistent_mount(mount: Mount) -> Mount:
+    return replace(
+        mount,
+        create_subpath=mount.create_subpath and bool(mount.subpath),
+        writable=mount.writable and mount.type is MountType.IMAGE and not mount.read_only,
+        seed_image=mount.seed_image if is_node_local_volume(mount) else "",
+    )
 
 
 def _merged(stored: S, base: S, sent: S) -> S:
