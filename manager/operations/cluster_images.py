@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.common.values.image_reference import parse_reference, pinned
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -199,17 +200,23 @@ def _node_chooser(snapshot: Snapshot, serving: Collection[str]) -> Callable[[Col
 
 
 def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str]:
-    """Map each image that a service needs to the name of one such service."""
+    """Map each image that a service needs to the name of one such service.
+
+    A seed image counts only in a current spec: it holds users' data, which must not stay for the sake of a rollback.
+    """
     used: dict[str, str] = {}
     for service in snapshot.services():
-        specs = [service.spec, *([service.previous_spec] if with_rollbacks and service.previous_spec else [])]
-        templates = [spec.task_template for spec in specs]
-        templates += [
-            revision.task_template for revision in snapshot.revisions_of_service(service.id) if with_rollbacks
-        ]
+        templates = [service.spec.task_template]
+        if with_rollbacks:
+            earlier = filter(None, (service.previous_spec, *snapshot.revisions_of_service(service.id)))
+            templates += [without_seeds(version.task_template) for version in earlier]
         used |= {_familiar(image): service.spec.name for template in templates for image in images_of(template)}
     for stack in snapshot.stacks() if with_rollbacks else ():
-        used |= {_familiar(image): spec.name for spec in stack.previous for image in images_of(spec.task_template)}
+        used |= {
+            _familiar(image): spec.name
+            for spec in stack.previous
+            for image in images_of(without_seeds(spec.task_template))
+        }
     return used
 
 
