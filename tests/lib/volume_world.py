@@ -10,18 +10,22 @@ from lib.builders import a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
+from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.explain.volume_warnings import volume_warnings
+from pyswarm.manager.leader.dirty import DirtySet
 from pyswarm.manager.leader.pending_tasks import PendingTasks
 from pyswarm.manager.operations.nodes import remove_node
 from pyswarm.manager.operations.services import remove_service
 from pyswarm.manager.scheduler.schedule import schedule
-from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.watch import Commit
+from pyswarm.manager.volumes import sets
 from pyswarm.proto.model.confinement import Allowance
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import Task, VolumeHome
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, UpdateConfig, VolumeSpec
 from pyswarm.proto.model.states import MountType, TaskState, UpdateOrder
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationPhase, OperationVolume, VolumeOperation
 
 LOCAL = Mount(MountType.VOLUME, "pg", "/data")
 NFS = replace(LOCAL, volume=VolumeSpec(options={"type": "nfs", "device": "nas:/pg"}))
@@ -125,3 +129,54 @@ class VolumeWorld(World):
                     source = mount.source.replace("{{.Task.Slot}}", str(task.slot))
                     writers[source, "" if mount.volume else task.node_id] += not mount.read_only
         self.has_overlapped |= max(writers.values(), default=0) > 1
+
+
+class OperationWorld(VolumeWorld):
+    """Writes the records of operations by hand, and stamps location records as the store's writer does."""
+
+    def __init__(self) -> None:
+        self.dirty = DirtySet()
+        super().__init__()
+        for node in list(self.snapshot.nodes()):
+            self.apply([Update(replace(node, description=replace(node.description, features=(VOLUME_JOBS,))))])
+
+    def begin(self, source: str, destination: str, *names: str, kind: OperationKind = OperationKind.MOVE) -> None:
+        self.operation_id = self.new_id()
+        operation = VolumeOperation(
+            self.operation_id,
+            kind=kind,
+            phase=OperationPhase.STOPPING,
+            volumes=tuple(OperationVolume(name=name) for name in names or ("pg",)),
+            source_node_id=source,
+            destination_node_id=destination,
+        )
+        self.apply([Create(operation)])
+
+    def finish(self, phase: OperationPhase = OperationPhase.SUCCEEDED) -> None:
+        operation = self.snapshot.find(VolumeOperation, self.operation_id)
+        assert operation is not None
+        source, destination = operation.source_node_id, operation.destination_node_id
+        for name in [volume.name for volume in operation.volumes if phase is OperationPhase.SUCCEEDED]:
+            known = [each for each in self.snapshot.found_by(ManagedVolume, "volume", name) if each.node_id == source]
+            record = known[0] if known else ManagedVolume(self.new_id(), name=name, node_id=source)
+            record = sets.relocated(self.snapshot, record, destination, now=self.clock.now())
+            self.apply([Update(record) if known else Create(record)])
+        self.clock.advance(1)
+        self.apply([Update(replace(operation, phase=phase))])
+        self.settle()
+
+    def move(self, source: str, destination: str, *names: str, kind: OperationKind = OperationKind.MOVE) -> None:
+        self.begin(source, destination, *names, kind=kind)
+        self.settle()
+        self.finish()
+
+    def _commit(self, changes: list[Change]) -> None:
+        changes = [
+            type(change)(replace(change.object, updated_at=self.clock.now()))
+            if isinstance(change, Create | Update) and isinstance(change.object, VolumeHome)
+            else change
+            for change in changes
+        ]
+        snapshot, events = self.snapshot.step(changes, version=self.snapshot.version + 1)
+        self.dirty.mark_commit(Commit(snapshot.version, events, snapshot))
+        super()._commit(changes)
