@@ -5,6 +5,7 @@ separate copies.
 """
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from pyswarm.cli.compose.document import Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
@@ -21,8 +22,18 @@ from pyswarm.proto.model.spec import VolumeSpec
 EXCLUSIVE_KEY = "x-exclusive"
 """Makes a mount, or all writable mounts of a volume, exclusive. Docker ignores keys that begin with `x-`."""
 
-DeclaredVolume = tuple[str, VolumeSpec | None, bool]
-"""The volume's name on the nodes, its spec, and whether it is exclusive."""
+SINGLE_NODE_KEY = "x-single-node"
+"""Keeps the tasks that have a mount, or any mount of a volume, on the node with the volume's only copy."""
+
+
+class DeclaredVolume(NamedTuple):
+    """`name` is the volume's name on the nodes."""
+
+    name: str = ""
+    spec: VolumeSpec | None = None
+    is_exclusive: bool = False
+    is_single_node: bool = False
+
 
 Volumes = Mapping[str, DeclaredVolume]
 """The declared volumes, by their keys in the file."""
@@ -48,9 +59,10 @@ def _volume(section: Section, key: str, stack: str, warnings: Warnings) -> Decla
             raise failure(section.table.keys[key], f"{entry.path}: {error.message}", error.remedy) from error
     if is_external:
         _check_external(entry, warnings)
-        return name, EXISTING_VOLUME if entry.text("driver") == CLUSTER else None, entry.flag(EXCLUSIVE_KEY)
-    spec = _volume_spec(entry)
-    return name, None if spec == VolumeSpec() else spec, entry.flag(EXCLUSIVE_KEY)
+        spec = EXISTING_VOLUME if entry.text("driver") == CLUSTER else None
+    elif (spec := _volume_spec(entry)) == VolumeSpec():
+        spec = None
+    return DeclaredVolume(name, spec, entry.flag(EXCLUSIVE_KEY), entry.flag(SINGLE_NODE_KEY))
 
 
 def _check_external(entry: Section, warnings: Warnings) -> None:

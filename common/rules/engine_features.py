@@ -27,7 +27,14 @@ from pyswarm.proto.model.resources import LINUX, WINDOWS, Resources
 from pyswarm.proto.model.spec import ContainerSpec, FileTarget, Mount, containers_of, files_of
 from pyswarm.proto.model.states import MountType, PublishMode
 
-_ON_BOTH_SYSTEMS: Final = (EXCLUSIVE_MOUNTS, EXTENDED_PROBES, FREE_HOST_PORTS, ROOT_ROTATION, SPEC_TEMPLATES)
+_ON_BOTH_SYSTEMS: Final = (
+    EXCLUSIVE_MOUNTS,
+    EXTENDED_PROBES,
+    FREE_HOST_PORTS,
+    ROOT_ROTATION,
+    "single-node-volumes",
+    SPEC_TEMPLATES,
+)
 
 _ON_LINUX: Final = (
     "bind-options",

@@ -11,7 +11,7 @@ from typing import Final
 
 from pyswarm.common.problems import Problem
 from pyswarm.common.template.placeholders import has_placeholder
-from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType
 
 LOCAL: Final = "local"
@@ -72,6 +72,11 @@ def is_named_volume(mount: Mount) -> bool:
 
 def is_cluster_mount(mount: Mount) -> bool:
     return mount.type is MountType.VOLUME and mount.volume is not None and mount.volume.driver == CLUSTER
+
+
+def single_node_volumes(template: TaskSpec) -> list[str]:
+    """Return the volumes whose users must all run on one node. Shared storage is the same on every node anyway."""
+    return [mount.source for mount in mounts_of(template) if mount.single_node and is_node_local_volume(mount)]
 
 
 def is_node_local_volume(mount: Mount) -> bool:

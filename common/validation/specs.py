@@ -32,6 +32,7 @@ from pyswarm.common.validation.network import data_path_problems
 from pyswarm.common.validation.network_attachments import reference_problems
 from pyswarm.common.validation.resources import requirement_problems
 from pyswarm.common.validation.routes import routes_problems
+from pyswarm.common.validation.single_node import single_node_problems
 from pyswarm.common.validation.task_volumes import task_volume_problems
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
@@ -98,6 +99,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from companions_problems(template)
     yield from task_volume_problems(template)
     yield from cluster_use_problems(spec)
+    yield from single_node_problems(spec)
     yield from _fs_group_problems(template.fs_group)
     yield from _restart_problems(template.restart_policy)
     yield from _placement_problems(template.placement)

@@ -27,7 +27,8 @@ _PYSWARM_TEMPLATE_FIELDS: Final = (
         for name in ("Readiness", "PreStop", "DrainDelay", "Domainname", "Confinement", "Tuning")
     ),
     *(f"ContainerSpec.{name}" for name in (*map(json_name, SWITCHES), "Healthcheck.Headers")),
-    *(f"ContainerSpec.Mounts.{name}" for name in ("Exclusive", "CreateSubpath")),
+    *(f"ContainerSpec.Mounts.{name}" for name in ("Exclusive", "SingleNode", "CreateSubpath")),
+    *(f"ContainerSpec.Mounts.{name}" for name in ("Writable", "SeedImage")),
     *("MainContainer", "Companions", "FSGroup"),
     *(f"Networks.{name}" for name in ("ReadyAliases", "TaskAliases", "PortMap")),
     *(f"Placement.{name}" for name in ("Affinities", "Strategy", "Priority")),

@@ -18,6 +18,7 @@ from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.allocator.addresses import full_network_name
 from pyswarm.manager.explain.autoscaling import autoscaling_of_service
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
+from pyswarm.manager.explain.discarded_files import discarded_file_facts
 from pyswarm.manager.explain.history import Commits, HistoryStep, enum_text, histories_of, history_of, update_step_text
 from pyswarm.manager.explain.host_data import host_path_facts
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
@@ -28,6 +29,7 @@ from pyswarm.manager.explain.volume_waits import (
     data_remedies,
     lost_volume_remedies,
     operation_remedies,
+    single_node_remedies,
     volume_node_groups,
 )
 from pyswarm.manager.operations.services import service_counts
@@ -90,6 +92,8 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
         facts += volume_facts
     elif revision is not None and (hold_advice := operation_remedies(snapshot, revision, (task,))):
         advice = hold_advice
+    elif revision is not None and is_waiting and (split_advice := single_node_remedies(snapshot, revision, (task,))):
+        advice = split_advice
     elif revision is not None and task.is_live:
         # Evaluate the nodes as if the task were not placed yet.
         others = (
@@ -109,7 +113,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
             facts.append(f"its slot was given up: {slot.reason}" if slot.is_final else slot.reason)
             advice += (slot.remedy,) if slot.remedy else ()
     conditions = conditions_of_tasks(snapshot, (task,))
-    facts += conditions.facts
+    facts += (*conditions.facts, *discarded_file_facts((task,)))
     advice = tuple(dict.fromkeys((*lost_volume_remedies(snapshot, (task,)), *advice, *conditions.remedies)))
     networks = networks_of_task(snapshot, task)
     return Explanation(
@@ -148,6 +152,7 @@ def explain_service(
     failed = [t for t in tasks if t.state.is_failure]
     facts += [f"{count} failed: {reason}" for reason, count in _most_common_reasons(t.status.err for t in failed)]
     facts += _wait_facts(service, tasks)
+    facts += discarded_file_facts(tasks)
     reasons = (task_reason(t.status) for t in tasks if t.is_live)
     remarks = (item.args["remark"] for item in reasons if item.code == ReasonCode.IMAGE_FALLBACK)
     facts += [f"{count} got their image by a fallback: {remark}" for remark, count in _most_common_reasons(remarks)]
@@ -177,6 +182,8 @@ def explain_service(
         advice += volume_advice
     elif revision is not None and (hold_advice := operation_remedies(snapshot, revision, waiting)):
         advice += hold_advice
+    elif revision is not None and (split_advice := single_node_remedies(snapshot, revision, waiting)):
+        advice += split_advice
     elif revision is not None:
         volume_nodes = awaited_volume_nodes(snapshot, waiting)
         groups = (

@@ -37,6 +37,7 @@ from pyswarm.manager.scheduler.filters import (
 )
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.scheduler.node_table import NodeTable
+from pyswarm.manager.scheduler.single_node import single_node_remedy
 from pyswarm.manager.scheduler.writers import exclusive_mount_remedy
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, TOO_OLD
@@ -64,6 +65,7 @@ NAMES: Mapping[str, str] = {
 """The filters' display names, in evaluation order."""
 
 EXCLUSIVE_MOUNT = "exclusive mount"
+SINGLE_NODE = "single-node volume"
 FEATURES = "features"
 """The display name of the agent version filter when upgrading the node would not help."""
 
@@ -129,7 +131,9 @@ def verdicts_on(
     ]
     breaks_affinity = affinity_filter is not None and not affinity_filter.meets_affinities(info)
     if affinity_filter is not None and affinity_filter.exclusive is not None:
-        verdicts.append(Verdict(EXCLUSIVE_MOUNT, affinity_filter.mount_refusal(info)))
+        verdicts.append(Verdict(EXCLUSIVE_MOUNT, affinity_filter.exclusive.refusal(info)))
+    if affinity_filter is not None and affinity_filter.single_node is not None:
+        verdicts.append(Verdict(SINGLE_NODE, affinity_filter.single_node.refusal(info)))
     affinities = ", ".join(revision.task_template.placement.affinities) or "anti-affinity of other services"
     return (*verdicts, Verdict(NAMES[AFFINITY], affinities if breaks_affinity else ""))
 
@@ -204,6 +208,8 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
         return next(condition_remedy(node, item) for item in node.status.conditions if item.type == verdict.refusal)
     if verdict.filter == NAMES[AGENT_VERSION[0]]:
         return f"Upgrade node {name} and restart its pyswarmd: its agent {verdict.refusal}."
+    if verdict.filter == SINGLE_NODE:
+        return single_node_remedy(verdict.refusal, name)
     if verdict.filter == EXCLUSIVE_MOUNT:
         return exclusive_mount_remedy(verdict.refusal, name)
     if verdict.filter == NAMES[HOST_PORT[0]]:

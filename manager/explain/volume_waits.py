@@ -8,10 +8,17 @@ from itertools import islice
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.task_waits import lost_volumes, waits_for_volume_operation
+from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, remedies
 from pyswarm.manager.scheduler.volume_holds import start_holds
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations
-from pyswarm.manager.scheduler.volume_placement import VolumeNode, awaited_volume_nodes_of, move_command
+from pyswarm.manager.scheduler.volume_placement import (
+    Destination,
+    VolumeNode,
+    awaited_destination,
+    awaited_volume_nodes_of,
+    move_command,
+)
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.objects import Revision, Task
@@ -40,6 +47,27 @@ def operation_remedies(snapshot: Snapshot, revision: Revision, tasks: Iterable[T
         f"or stop it with `pyswarm volume cancel {volume}`."
         for volume in volumes
     )
+
+
+def single_node_remedies(snapshot: Snapshot, revision: Revision, tasks: Sequence[Task]) -> tuple[str, ...]:
+    """Return what can be done if `tasks` wait because their single-node volumes are on several nodes."""
+    if not tasks or not single_node_volumes(revision.task_template):
+        return ()
+    return split_remedies(snapshot, awaited_destination(snapshot, tasks[0], VolumeLocations(snapshot)))
+
+
+def split_remedies(snapshot: Snapshot, destination: Destination) -> tuple[str, ...]:
+    """Return the ways to bring a group's volumes together. Those on a lost node must be recovered first."""
+    if destination.duplicate:
+        return (
+            f"Choose the copy of volume {destination.duplicate} to use: give one of its services the constraint "
+            "node.hostname==NODE. The other copies stay on their nodes; `pyswarm volume ls --nodes` shows their sizes.",
+        )
+    if not destination.split or any(is_lost(snapshot.node(node.node_id)) for node in destination.volume_nodes):
+        return ()
+    first, *others = destination.volume_nodes
+    commands = ", ".join(f"`pyswarm volume move {node.volume} --to {first.name}`" for node in others)
+    return (f"Move the volumes to one node, which keeps their data: {commands}.",)
 
 
 def volume_node_groups(

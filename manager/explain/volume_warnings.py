@@ -20,15 +20,18 @@ from pyswarm.common.rules.mount_claims import (
 )
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import INSTALL_REMEDY, cluster_mounts
+from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
 from pyswarm.manager.explain.anonymous_volumes import anonymous_volume_warnings
 from pyswarm.manager.explain.host_data import HostPathWarnings
-from pyswarm.manager.explain.volume_waits import volume_recovery_steps
+from pyswarm.manager.explain.volume_waits import split_remedies, volume_recovery_steps
+from pyswarm.manager.scheduler.single_node import VolumeGroups, groups_of
 from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes
 from pyswarm.manager.scheduler.volume_placement import (
     Destination,
     VolumeNode,
     destination_of,
+    duplicate_text,
     follows_other_services,
     last_tasks_by_slot,
     locations_text,
@@ -53,13 +56,17 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
     """Return the warnings for valid specs that are about to be written together."""
     with_mounts = [spec for spec in specs if mounts_of(spec.task_template) and _concurrent_tasks(spec)]
     writers, locations = _Writers(snapshot, specs), VolumeLocations(snapshot)
+    locations.groups = VolumeGroups(locations, specs)
     host_paths = HostPathWarnings(snapshot)
     warnings: list[str] = []
     for spec in with_mounts:
         # A volume has up to two claims, and the claim on its backing storage comes first.
         by_label = {claim.label: claim for claim in reversed(_claims(spec))}
         for claim in reversed(by_label.values()):
-            warnings += _overlap_warnings(spec, claim)
+            if claim.is_exclusive or claim.label not in _shared_on_purpose(spec):
+                warnings += _overlap_warnings(spec, claim)
+            else:
+                warnings += _start_first_warnings(spec, claim)
         warnings += writers.warnings(spec)
         warnings += _data_warnings(locations, spec)
         warnings += host_paths.of(spec)
@@ -85,11 +92,7 @@ def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
                 "To give each replica its own, put {{.Task.Slot}} into the source."
             )
         return
-    if changes := _start_first_changes(spec):
-        yield (
-            f"{service}: during a start-first {' or '.join(changes)} the old and the new task both write "
-            f"{claim.label}, {_RISK}. Use the order stop-first, or {_ADD_EXCLUSIVE}."
-        )
+    yield from _start_first_warnings(spec, claim)
     if spec.schedule is not None and spec.schedule.concurrency is Concurrency.ALLOW:
         yield (
             f"{service}: runs that overlap both write {claim.label}, {_RISK}. "
@@ -105,6 +108,19 @@ def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
             f"{service}: if its node is cut off, the replacement task starts while the old one still writes "
             f"{claim.label}, {_RISK}. To wait for the old task instead, {_ADD_EXCLUSIVE}."
         )
+
+
+def _start_first_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
+    if changes := _start_first_changes(spec):
+        yield (
+            f"service {spec.name}: during a start-first {' or '.join(changes)} the old and the new task both write "
+            f"{claim.label}, {_RISK}. Use the order stop-first, or {_ADD_EXCLUSIVE}."
+        )
+
+
+def _shared_on_purpose(spec: ServiceSpec) -> set[str]:
+    """Return the labels of the single-node volumes, whose purpose is that several tasks use one directory."""
+    return {claim.label for claim in claims_of([m for m in mounts_of(spec.task_template) if m.single_node], {})}
 
 
 def _start_first_changes(spec: ServiceSpec) -> list[str]:
@@ -153,7 +169,7 @@ class _Writers:
                     f"{prefix}, and is exclusive: a task waits for as long as another one writes it{where}. "
                     "Mount it read-only in the service that only reads it."
                 )
-            else:
+            elif claim.label not in _shared_on_purpose(spec):
                 yield (
                     f"{prefix}. Their tasks{where} write it at the same time, {_RISK}. "
                     f"Mount it read-only in the service that only reads it, or {_ADD_EXCLUSIVE}."
@@ -176,10 +192,14 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
         for volume in local_volumes(spec.task_template, spec.name, 1)
         if (location := locations.of(volume)) is not None and location.evidence > Evidence.READER
     }
-    if not follows_other_services(spec):
+    is_single_node = bool(single_node_volumes(spec.task_template))
+    if not follows_other_services(spec) and not is_single_node:
         yield from _replica_warnings(snapshot, spec, data_nodes)
         return
     destination = _destination(locations, spec)
+    if is_single_node and (destination.split or not destination.volume_nodes):
+        yield from _group_warnings(locations, spec, destination)
+        return
     if destination.split:
         outcome = "Its tasks start with an empty volume" if _may_start_empty(spec) else "Its tasks will wait"
         yield (
@@ -188,7 +208,7 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
         )
         return
     node_ids = {volume_node.node_id for volume_node in destination.volume_nodes}
-    for volume, names in data_nodes.items():
+    for volume, names in () if is_single_node else data_nodes.items():
         if node_ids.isdisjoint(names):
             yield (
                 f"{service}: the data of volume {volume} is on node {name_list(names.values())}, but its task will run "
@@ -204,13 +224,32 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
     if destination.is_required and obstacles and all(obstacles):
         volume_node, (state, remedy) = destination.volume_nodes[0], obstacles[0] or ("", "")
         volumes = name_list(
-            [v for v, names in data_nodes.items() if volume_node.node_id in names] or volumes_of(spec.task_template)
+            [v for v, names in data_nodes.items() if volume_node.node_id in names]
+            or ([volume_node.volume] if is_single_node else volumes_of(spec.task_template))
         )
         outcome = "start elsewhere with an empty volume" if _may_start_empty(spec) else "wait for that node"
         hint = "" if _may_start_empty(spec) else " With --volume-policy empty it starts without the data."
         yield (
             f"{service}: the data of volume {volumes} is on node {volume_node.name or volume_node.node_id}, which "
             f"{state}. Its task will {outcome}. {remedy}{hint}"
+        )
+
+
+def _group_warnings(locations: VolumeLocations, spec: ServiceSpec, destination: Destination) -> Iterator[str]:
+    """Warn if a service with single-node volumes has no node: the data is on several, or no node suits its group."""
+    snapshot = locations.snapshot
+    if destination.split:
+        split = f"no node has all of its volumes ({locations_text(destination.split)})"
+        problem = duplicate_text(destination) if destination.duplicate else split
+        remedies = split_remedies(snapshot, destination) or [f"`pyswarm why {spec.name}` lists the ways to continue."]
+        yield f"service {spec.name}: {problem}. Its tasks will wait. {' '.join(remedies)}"
+        return
+    group = groups_of(locations).of(single_node_volumes(spec.task_template)[0])
+    if len(group.members) > 1 and not group.has_suitable_node:
+        yield (
+            f"services {name_list([member.name for member in group.members])} share volume {name_list(group.volumes)} "
+            "and so run on one node, but no node meets the constraints of all of them. Their tasks will wait. "
+            "Change the constraints."
         )
 
 

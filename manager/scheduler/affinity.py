@@ -3,15 +3,17 @@
 Anti-affinity is symmetric: tasks that come later respect the anti-affinities of tasks already on a node. A service with
 an affinity for itself may start anywhere. A node without the topology label is in no topology domain. The filter runs
 only for services with affinities, and for those that other tasks' anti-affinities select. Exclusive mounts also depend
-on a node's other tasks, so their filter (writers.py) is applied here too.
+on a node's other tasks, as do single-node volumes, so their filters (writers.py, single_node.py) are applied here too.
 """
 
 from collections.abc import Collection, Mapping
 
 from pyswarm.common.specs.affinity import Affinity, parse_affinity
+from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.manager.scheduler.anti_affinity import label_value
 from pyswarm.manager.scheduler.node_info import NodeInfo
 from pyswarm.manager.scheduler.node_table import NodeTable
+from pyswarm.manager.scheduler.single_node import SingleNodeFilter
 from pyswarm.manager.scheduler.writers import ExclusiveFilter
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision
@@ -28,8 +30,10 @@ class RevisionAffinityFilter:
         table: NodeTable,
         refused: Mapping[str, Collection[str]],
         exclusive: ExclusiveFilter | None = None,
+        single_node: SingleNodeFilter | None = None,
     ) -> None:
         self.exclusive = exclusive
+        self.single_node = single_node
         affinities = [parse_affinity(text) for text in revision.task_template.placement.affinities]
         self._rules = [_Rule(affinity, table.selector.select(affinity, snapshot), table) for affinity in affinities]
         self._service_id = revision.service_id
@@ -40,7 +44,9 @@ class RevisionAffinityFilter:
         return self.meets_affinities(info) and not self.mount_refusal(info)
 
     def mount_refusal(self, info: NodeInfo) -> str:
-        """Return why exclusive mounts keep the task off the node, or ""."""
+        """Return why single-node volumes or exclusive mounts keep the task off the node, or ""."""
+        if self.single_node is not None and (refusal := self.single_node.refusal(info)):
+            return refusal
         return "" if self.exclusive is None else self.exclusive.refusal(info)
 
     def meets_affinities(self, info: NodeInfo) -> bool:
@@ -56,11 +62,15 @@ class RevisionAffinityFilter:
         For a service with an affinity for itself, they are narrowed down once its first task is placed.
         """
         candidates = [ids for rule in self._rules if (ids := rule.candidate_nodes()) is not None]
+        if self.single_node is not None and self.single_node.node_ids is not None:
+            candidates.append(self.single_node.node_ids)
         return min(candidates, key=len, default=None)
 
     def record_placement(self, info: NodeInfo) -> None:
         for rule in self._rules:
             rule.record_placement(info, self._service_id)
+        if self.single_node is not None:
+            self.single_node.record_placement(info)
 
 
 class _Rule:
@@ -101,11 +111,15 @@ class _Rule:
 
 
 def affinity_filter_for(snapshot: Snapshot, revision: Revision, table: NodeTable) -> RevisionAffinityFilter | None:
-    """Return the filter for the affinities and exclusive mounts that apply to a revision, None if there are none."""
+    """Return the filter for the affinities and mounts that apply to a revision, None if there are none."""
     refused: Mapping[str, Mapping[str, int]] = {}
     if table.anti_affinities and (service := snapshot.service(revision.service_id)) is not None:
         refused = table.anti_affinities.forbidden_domains(service)
-    exclusive = table.writers.filter_for(revision) if mounts_of(revision.task_template) else None
-    if not revision.task_template.placement.affinities and not refused and exclusive is None:
+    exclusive = single_node = None
+    if mounts_of(revision.task_template):
+        exclusive = table.writers.filter_for(revision)
+        if single_node_volumes(revision.task_template):
+            single_node = SingleNodeFilter(table.writers.locations(snapshot), revision)
+    if not revision.task_template.placement.affinities and not refused and exclusive is None and single_node is None:
         return None
-    return RevisionAffinityFilter(snapshot, revision, table, refused, exclusive)
+    return RevisionAffinityFilter(snapshot, revision, table, refused, exclusive, single_node)

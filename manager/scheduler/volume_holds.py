@@ -8,9 +8,11 @@ from typing import NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_mounts
+from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.cluster_users import is_created
-from pyswarm.manager.scheduler.volume_locations import local_volumes
+from pyswarm.manager.scheduler.single_node import groups_of
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, local_volumes
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
@@ -68,11 +70,18 @@ def _cluster_hold(snapshot: Snapshot, name: str, node_id: str) -> VolumeHold | N
     return VolumeHold(name, frozenset([node_id]), "has the availability drain") if is_drained else None
 
 
-def start_holds(snapshot: Snapshot, revision: Revision, slot: int) -> list[VolumeHold]:
+def start_holds(
+    snapshot: Snapshot, revision: Revision, slot: int, locations: VolumeLocations | None = None
+) -> list[VolumeHold]:
     """Return the holds that keep a new task of a slot off some nodes."""
     if not snapshot.count("volume") and not has_operations(snapshot):
         return []
     volumes = local_volumes(revision.task_template, revision.service_name, slot)
+    if (single_node := single_node_volumes(revision.task_template)) and has_operations(snapshot):
+        locations = locations or VolumeLocations(snapshot)
+        if not any(map(locations.of, single_node)):
+            # The task would create its volumes on the node that the rest of its group is leaving.
+            volumes |= dict.fromkeys(groups_of(locations).of(single_node[0]).data(), False)
     return [hold for volume in volumes for hold in _holds_on(snapshot, volume)]
 
 

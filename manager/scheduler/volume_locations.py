@@ -7,7 +7,7 @@ Whether a task then goes to such a node, or waits for it, is decided in `volume_
 
 from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.volume_options import (
@@ -22,6 +22,9 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState
+
+if TYPE_CHECKING:
+    from pyswarm.manager.scheduler.single_node import VolumeGroups
 
 
 class Evidence(IntEnum):
@@ -49,6 +52,8 @@ class VolumeLocations:
         self.snapshot = snapshot
         self._cache: dict[str, Location | None] = {}
         self._tasks: dict[str, Mapping[str, list[Task]]] = {}
+        self.groups: VolumeGroups | None = None
+        """The cache of `single_node.py`, which is valid for as long as this one."""
 
     def of(self, volume: str) -> Location | None:
         """Return where a volume has data, or None if no service is known to have used it."""
@@ -57,6 +62,16 @@ class VolumeLocations:
             for evidence, node_id, name in self._evidence(volume):
                 self._record(volume, evidence, node_id, name)
         return self._cache[volume]
+
+    def all_nodes(self, volume: str) -> dict[str, str]:
+        """Return the names, by id, of all nodes that are known to have the volume, however weak the evidence."""
+        names: dict[str, str] = {}
+        for _, node_id, name in self._evidence(volume):
+            if (node := data_node(self.snapshot, node_id)) is not None:
+                names[node.id] = node.spec.name or node.description.hostname
+            else:
+                names[node_id] = name or names.get(node_id, node_id)
+        return names
 
     def add(self, task: Task, node_id: str, revision: Revision) -> list[str]:
         """Count a task that was placed after the snapshot was taken; return the volumes that got a new node."""

@@ -9,7 +9,8 @@ elsewhere.
 
 Jobs and services of one replica also follow data that other services wrote (`volume_locations.py`). Tasks wait
 while their volumes are moved or restored (`volume_holds.py`), and then follow them (`volume_relocation.py`). A task
-without such data prefers the node on which it has written host paths (`host_data.py`).
+without such data prefers the node on which it has written host paths (`host_data.py`). For tasks
+with single-node volumes, `single_node.py` chooses the node.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -25,13 +26,14 @@ from pyswarm.common.rules.mount_claims import (
     slot_values,
 )
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.specs.volume_options import is_cluster_mount, is_node_local_volume
+from pyswarm.common.specs.volume_options import is_cluster_mount, is_node_local_volume, single_node_volumes
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.filters import READY, is_ready, refusal
 from pyswarm.manager.scheduler.host_data import HostData, HostDataLocations
 from pyswarm.manager.scheduler.node_info import NodeInfo, holds_resources
 from pyswarm.manager.scheduler.node_table import NodeTable
+from pyswarm.manager.scheduler.single_node import data_nodes, nodes_by_volume
 from pyswarm.manager.scheduler.volume_holds import VolumeHold, converted_volume_wait, start_holds
 from pyswarm.manager.scheduler.volume_locations import (
     Evidence,
@@ -68,12 +70,13 @@ class Destination(NamedTuple):
     """The nodes that have a slot's data. If there are none, its task may be placed on any node.
 
     Unless `is_required` is set, these nodes are only preferred. If no node has all of the slot's volumes, `split` lists
-    the nodes of each volume.
+    the nodes of each volume. `duplicate` then names a single-node volume that is on several nodes, if there is one.
     """
 
     volume_nodes: tuple[VolumeNode, ...] = ()
     is_required: bool = True
     split: Mapping[str, Mapping[str, str]] | None = None
+    duplicate: str = ""
 
 
 def keeps_data(template: TaskSpec) -> bool:
@@ -163,6 +166,7 @@ def place_by_mounts(
     has_data = keeps_data(template) and not tasks[0].node_id
     last_tasks = last_tasks_by_slot(snapshot, revision.service_id, volumes_of(template)) if has_data else {}
     is_exclusive = affinity_filter is not None and affinity_filter.exclusive is not None
+    is_single_node = affinity_filter is not None and affinity_filter.single_node is not None
     follows_others = service is not None and follows_other_services(service.spec)
     shared_claims = () if follows_others else claims_of(mounts_of(template), slot_values(revision.service_name))
     shared_keys = {claim.key for claim in shared_claims}
@@ -171,7 +175,7 @@ def place_by_mounts(
     for task in tasks:
         placed: tuple[Task, str, Why] | None = None
         slot = task.slot or task.node_id
-        holds = start_holds(snapshot, revision, task.slot)
+        holds = start_holds(snapshot, revision, task.slot, locations)
         destination = (
             destination_of(locations, service, revision, task.slot, last_tasks.get(task.slot)) if has_data else None
         )
@@ -194,7 +198,7 @@ def place_by_mounts(
             unplaced_slots.add(slot)
         else:
             yield placed
-        if (is_exclusive or placed is not None) and task.id not in table.booked:
+        if (is_exclusive or is_single_node or placed is not None) and task.id not in table.booked:
             table.writers.wait(task, revision)
 
 
@@ -208,12 +212,16 @@ def _hold_at(holds: Sequence[VolumeHold], task: Task, destination: Destination |
 
 def awaited_volume_nodes_of(snapshot: Snapshot, task: Task, locations: VolumeLocations) -> tuple[VolumeNode, ...]:
     """Return the location of the data that a pending task waits for; empty if it may run anywhere."""
+    destination = awaited_destination(snapshot, task, locations)
+    return destination.volume_nodes if destination.is_required else ()
+
+
+def awaited_destination(snapshot: Snapshot, task: Task, locations: VolumeLocations) -> Destination:
     revision, service = snapshot.revision_of(task), snapshot.service(task.service_id)
     if revision is None or task.node_id or not is_pinned_to_data(snapshot, service):
-        return ()
+        return Destination()
     last = last_tasks_by_slot(snapshot, task.service_id, volumes_of(revision.task_template)).get(task.slot)
-    destination = destination_of(locations, service, revision, task.slot, last)
-    return destination.volume_nodes if destination.is_required else ()
+    return destination_of(locations, service, revision, task.slot, last)
 
 
 def destination_of(
@@ -226,6 +234,8 @@ def destination_of(
     by_volume = own_volume_nodes(snapshot, template, revision.service_name, slot, last)
     if snapshot.count("volume"):
         by_volume |= _relocated_volume_nodes(locations, revision, slot, by_volume, follows_others=follows_others)
+    if single_node_volumes(template):
+        return _single_node_destination(locations, service, template, volumes, by_volume)
     own_nodes = {entry.node_id: entry for entry in reversed(by_volume.values())}
     if len(own_nodes) > 1:
         split = {volume: {entry.node_id: entry.name or entry.node_id} for volume, entry in by_volume.items()}
@@ -262,6 +272,35 @@ def destination_of(
     # name), and for a job that has run elsewhere before. But a new job must not succeed on an empty volume.
     is_restored = any(relocated_volumes(snapshot, volume) for volume in written)
     return Destination(tuple(nodes)) if (is_job or is_restored) and own is None and written else own_destination
+
+
+def _single_node_destination(
+    locations: VolumeLocations,
+    service: Service | None,
+    template: TaskSpec,
+    volumes: Collection[str],
+    own: Mapping[str, VolumeNode],
+) -> Destination:
+    """`volumes` are all local volumes of the slot, and `own` has the location of those that it has run with."""
+    slot_data = nodes_by_volume(locations, (), volumes)
+    slot_data |= {volume: {entry.node_id: entry.name or entry.node_id} for volume, entry in own.items()}
+    data = data_nodes(locations, service, template, slot_data)
+    last_tasks = {entry.node_id: entry.last for entry in own.values() if entry.last is not None}
+    by_node = {
+        id: VolumeNode(id, name, last_tasks.get(id), volume)
+        for volume, names in sorted(data.by_volume.items(), reverse=True)
+        for id, name in names.items()
+    }
+    if (common := data.common) or not by_node:
+        return Destination(tuple(by_node[id] for id in sorted(common)))
+    return Destination(tuple(by_node[id] for id in sorted(by_node)), split=data.by_volume, duplicate=data.duplicate)
+
+
+def duplicate_text(destination: Destination) -> str:
+    """Return the problem of a destination with a `duplicate`."""
+    assert destination.split is not None
+    nodes = name_list(destination.split[destination.duplicate].values())
+    return f"single-node volume {destination.duplicate} has different data on nodes {nodes}"
 
 
 def own_volume_nodes(
@@ -352,6 +391,8 @@ def _place_with_data(
     volume_nodes = destination.volume_nodes
     if not volume_nodes or (not waits and volume_nodes[0].last is not None and volume_nodes[0].last.move is not None):
         return None
+    if destination.duplicate:
+        return task, "", f"{duplicate_text(destination)}; choose the copy with a constraint: node.hostname==NODE"
     if destination.split and waits:
         stranded = next((entry for entry in volume_nodes if is_lost(snapshot.node(entry.node_id))), volume_nodes[0])
         problem = f"no node has all of its volumes ({locations_text(destination.split)})"

@@ -17,7 +17,7 @@ from pyswarm.common.rules.mount_claims import (
     claims_of,
     slot_values,
 )
-from pyswarm.common.specs.volume_options import is_cluster_mount
+from pyswarm.common.specs.volume_options import is_cluster_mount, single_node_volumes
 from pyswarm.manager.scheduler.node_info import NodeInfo
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations, local_volumes
 from pyswarm.manager.store.snapshot import Snapshot
@@ -32,6 +32,9 @@ from pyswarm.proto.model.states import TaskState
 AGENT_TOO_OLD = "agent too old for exclusive mounts"
 
 _TASK_PLACEHOLDERS = (".Task.ID", ".Task.Name")
+
+_GROUPS_KEY = "single-node groups"
+"""Tasks with single-node volumes wait under this key, because their node depends on the specs of other services."""
 
 
 class _Index:
@@ -63,6 +66,8 @@ class WriterTable:
         self._waiting: dict[str, tuple[str, ...]] = {}
         self._woken: dict[str, None] = {}
         self._locations: VolumeLocations | None = None
+        self._unwritten: dict[str, tuple[Task, str, Revision]] = {}
+        """The booked tasks with single-node volumes that a snapshot may not show yet, with their nodes."""
 
     def __bool__(self) -> bool:
         return bool(self._writers or self._waiting)
@@ -73,6 +78,8 @@ class WriterTable:
         """Count a task that the scheduler has just placed."""
         self._stop_waiting(task.id)
         self._put(_as_writer(task, revision)._replace(node_id=node_id), task.service_id)
+        if single_node_volumes(revision.task_template):
+            self._unwritten[task.id] = task, node_id, revision
         if self._locations is not None:
             for volume in self._locations.add(task, node_id, revision):
                 self._wake(_location_key(volume))
@@ -101,11 +108,15 @@ class WriterTable:
 
     def service_changed(self, event: Event) -> None:
         """The tasks of a removed service count as stopping at once; the reaper marks them only later."""
+        if self._index.get(("waits", _GROUPS_KEY)) and _changes_group(event):
+            self._wake(_GROUPS_KEY)
         if isinstance(event.object, Service) and event.action == "delete":
             for task_id in list(self._index.get(("service", event.object.id))):
                 self._put(self._writers[task_id]._replace(is_stopping=True, is_removed=True), event.object.id)
 
     def release(self, task_id: str) -> None:
+        if self._unwritten.pop(task_id, None) is not None:
+            self._locations = None  # it may have counted a booking that was rolled back
         writer = self._remove(task_id)
         for claim in writer.claims if writer is not None else ():
             self._wake(claim.key)
@@ -116,6 +127,11 @@ class WriterTable:
         """Return where volumes have data, including the tasks that were booked since this snapshot was first used."""
         if self._locations is None or self._locations.snapshot is not snapshot:
             self._locations = VolumeLocations(snapshot)
+            for task_id, booking in list(self._unwritten.items()):
+                if (stored := snapshot.task(task_id)) is not None and stored.state is TaskState.PENDING:
+                    self._locations.add(*booking)
+                else:
+                    del self._unwritten[task_id]
         return self._locations
 
     def blocker(
@@ -163,6 +179,8 @@ class WriterTable:
         volumes = local_volumes(revision.task_template, revision.service_name, task.slot)
         claims = _as_writer(task, revision).claims
         keys = (*(claim.key for claim in claims), *map(_location_key, volumes), _slot_key(task))
+        if single_node_volumes(revision.task_template):
+            keys = (*keys, _GROUPS_KEY)
         self._waiting[task.id] = keys
         for key in keys:
             self._index.add(("waits", key), task.id)
@@ -247,6 +265,13 @@ def _as_writer(task: Task, revision: Revision) -> Writer:
     claims = claims_of(mounts_of(revision.task_template), values | dict.fromkeys(_TASK_PLACEHOLDERS, task.id))
     is_removed = task.desired_state >= TaskState.REMOVE
     return Writer(task.id, revision.service_name, task.slot, claims, task.node_id, not task.is_wanted, is_removed)
+
+
+def _changes_group(event: Event) -> bool:
+    """Whether an event creates, updates or removes a service with single-node volumes."""
+    specs = [service.spec for service in (event.old, event.object) if isinstance(service, Service)]
+    is_unchanged = event.action == "update" and len(specs) == 2 and specs[0] == specs[1]
+    return not is_unchanged and any(single_node_volumes(spec.task_template) for spec in specs)
 
 
 def _cannot_report(snapshot: Snapshot, holder: Writer) -> bool:

@@ -18,6 +18,7 @@ from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.scheduler.filters import is_ready, refusal
 from pyswarm.manager.scheduler.node_table import NodeTable
+from pyswarm.manager.scheduler.single_node import groups_of
 from pyswarm.manager.scheduler.volume_holds import name_on_node, volumes_on_node
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations, has_run, local_volumes
 from pyswarm.manager.scheduler.volume_placement import last_tasks_by_slot, volumes_of
@@ -62,6 +63,11 @@ def volume_set(snapshot: Snapshot, name: str, node_id: str) -> tuple[str, ...]:
         records = ClusterNodes(snapshot).records_of_set(name)
         return tuple(vol.name for vol in records if vol.node_id == volume.node_id)
     groups = {slot.volumes for slot in _slots_on(snapshot, node_id)}
+    # Services that have yet to run connect single-node volumes too.
+    locations = VolumeLocations(snapshot)
+    for volume_group in {groups_of(locations).of(volume) for group in groups for volume in group}:
+        if volume_group.members:
+            groups.add(frozenset(volume for volume, nodes in volume_group.data().items() if node_id in nodes))
     names = {name}
     while connected := [group for group in groups if not names.isdisjoint(group)]:
         names.update(*connected)
@@ -181,6 +187,7 @@ class _Destinations:
         self._table = NodeTable(snapshot)
         self._table.read_cluster_images(snapshot)
         self._users = list(_users(snapshot, names, source_node_id))
+        self._groups = list(dict.fromkeys(map(groups_of(VolumeLocations(snapshot)).of, sorted(names))))
         self.preferred = {id for _, slot in self._users for id in slot.other_node_ids}
 
     def refusal(self, node_id: str, *, with_tasks: bool = True) -> str:
@@ -208,6 +215,9 @@ class _Destinations:
             revision = snapshot.revision(revision_id(service.id, service.spec_version))
             if revision is not None and (reason := refusal(info, revision, is_bound_to_node=True)):
                 return f"{subject} cannot run service {name}: {reason}"
+        for group in self._groups if with_tasks else ():
+            if reason := group.refusal(info):
+                return f"{subject} cannot run all services of the volume ({reason})"
         return ""
 
     def _name_conflict(self, node_id: str) -> str:

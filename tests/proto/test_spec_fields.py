@@ -137,6 +137,7 @@ def test_only_what_a_task_holds_declares_an_agent_feature() -> None:
 
 def test_a_new_field_that_reaches_the_runtime_declares_a_runtime_feature() -> None:
     new = in_released_records(name for name in UNRELEASED if name.startswith(("ContainerSpec.", "Mount.")))
+    new.remove("Mount.single_node")  # the agent leaves it out of the container's config
     assert [name for name in new if name.partition(".")[2] in RUNTIME_FIELDS and not UNRELEASED[name].runtime] == []
 
 

@@ -14,7 +14,7 @@ from pyswarm.cli.compose.known_keys import BIND, IMAGE_MOUNT, MOUNT, TASK_VOLUME
 from pyswarm.cli.compose.merge import drop_replaced
 from pyswarm.cli.compose.reader import Section, did_you_mean
 from pyswarm.cli.compose.secrets_configs import mode_of
-from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, DeclaredVolume, Volumes
+from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, SINGLE_NODE_KEY, DeclaredVolume, Volumes
 from pyswarm.common.rules.windows import check_named_pipe, is_windows_path, split_short_mount
 from pyswarm.common.specs.cluster_volumes import CLUSTER, EXISTING_VOLUME
 from pyswarm.common.specs.mount_text import PROPAGATIONS, tmpfs_mount, with_recursion, with_service_propagation
@@ -131,13 +131,13 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
     location = mount.location if source_node is None else source_node.location
     if isinstance(source_node, Scalar):
         _check_source(location, f"{mount.path}.source", source_node, len(source_node.text))
-    volume, is_exclusive = None, False
+    volume, is_exclusive, is_single_node = None, False, False
     if mount_type is MountType.BIND:
         source = _host_path(location, mount.path, source, sources)
     elif mount.text("type") == "cluster":
         source, volume = _cluster_source(location, mount.path, source, sources.volumes)
     elif source and mount_type is MountType.VOLUME:
-        source, volume, is_exclusive = _declared_volume(location, mount.path, source, sources.volumes)
+        source, volume, is_exclusive, is_single_node = _declared_volume(location, mount.path, source, sources.volumes)
     mode = mode_of(tmpfs, _TMPFS_MODE)
     parsed = Mount(
         type=mount_type,
@@ -156,6 +156,7 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
         tmpfs_options=() if mode == _TMPFS_MODE else (f"mode={mode:o}",),
         exclusive=(is_exclusive and not mount.flag("read_only"))
         or any(section.flag(EXCLUSIVE_KEY) for section in (mount, options, bind)),
+        single_node=is_single_node or mount.flag(SINGLE_NODE_KEY) or options.flag(SINGLE_NODE_KEY),
     )
     parsed = _parse_at(
         bind.location, bind.name("recursive"), partial(with_recursion, parsed), bind.text("recursive", "enabled")
@@ -201,11 +202,12 @@ def _short_mount(service: Section, node: Node, sources: MountSources, warnings: 
             warnings.add(node.location, f"{path}:", f'option "{option}" is ignored: it has no effect in a cluster')
         elif option not in ("ro", "rw", "nocopy", *PROPAGATIONS):
             raise failure(node.location, f'{path}: option "{option}" is not supported', "Use ro, rw, nocopy or rslave.")
-    is_directory, volume, is_exclusive = _is_absolute(source) or source.startswith((".", "~")), None, False
+    is_directory = _is_absolute(source) or source.startswith((".", "~"))
+    volume, is_exclusive, is_single_node = None, False, False
     if is_directory:
         source = _host_path(node.location, path, source, sources)
     elif source:
-        source, volume, is_exclusive = _declared_volume(node.location, path, source, sources.volumes)
+        source, volume, is_exclusive, is_single_node = _declared_volume(node.location, path, source, sources.volumes)
     parsed = Mount(
         type=MountType.BIND if is_directory else MountType.VOLUME,
         source=source,
@@ -214,6 +216,7 @@ def _short_mount(service: Section, node: Node, sources: MountSources, warnings: 
         no_copy="nocopy" in options,
         volume=volume,
         exclusive=is_exclusive and "ro" not in options,
+        single_node=is_single_node,
     )
     return with_service_propagation(
         parsed, max((opt for opt in options if opt in PROPAGATIONS), key=_permissiveness, default="")
@@ -256,7 +259,7 @@ def _cluster_source(location: FilePosition, path: str, key: str, volumes: Volume
     if not key or key.startswith("group:"):
         problem = "volume groups are not supported" if key else "a mount of type cluster needs a source"
         raise failure(location, f"{path}: {problem}", "Name one volume as the source.")
-    name, volume, _ = _declared_volume(location, path, key, volumes)
+    name, volume, *_ = _declared_volume(location, path, key, volumes)
     if volume is not None and volume.driver != CLUSTER:
         raise failure(location, f'{path}: "{key}" is not a cluster volume', "Give it `driver: cluster`.")
     return name, volume or EXISTING_VOLUME

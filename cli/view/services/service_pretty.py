@@ -264,4 +264,9 @@ def _mount(mount: Mount) -> str:
     kind = "task volume" if mount.type is MountType.TASK else mount.type.name.lower()
     kind = "cluster volume" if is_cluster_mount(mount) else kind
     notes = " (in memory)" * mount.in_memory + f" (creates subpath {mount.subpath})" * mount.create_subpath
+    notes += " (single node)" * mount.single_node
+    if mount.type is MountType.IMAGE:
+        access = " (writable, discarded with the task)" if mount.writable else " (read-only)"
+        notes += f" (subpath {mount.subpath})" * bool(mount.subpath)
+    notes += f" (seeded from {mount.seed_image})" * bool(mount.seed_image)
     return f"{mount.target} from {kind}{source}{access}{notes}"

@@ -22,7 +22,7 @@ from pyswarm.proto.model.spec import (
     is_named_pipe,
     switches_of,
 )
-from pyswarm.proto.model.states import PlacementStrategy
+from pyswarm.proto.model.states import MountType, PlacementStrategy
 
 
 def template_json(task: TaskSpec) -> Json:
@@ -188,7 +188,7 @@ def _record_json(value: Any) -> Any:
 def _mount(mount: Mount) -> Json:
     from pyswarm.common.specs.cluster_volumes import is_existing_cluster_mount  # `node ls` imports this module
 
-    is_cluster = is_existing_cluster_mount(mount)
+    is_cluster, is_image = is_existing_cluster_mount(mount), mount.type is MountType.IMAGE
     volume = VolumeSpec() if is_cluster or mount.volume is None else mount.volume
     driver = without_empty({"Name": volume.driver, "Options": dict(volume.options)})
     modes = [option.removeprefix("mode=") for option in mount.tmpfs_options if option.startswith("mode=")]
@@ -202,9 +202,10 @@ def _mount(mount: Mount) -> Json:
         "VolumeOptions": {
             "NoCopy": mount.no_copy,
             "Labels": dict(volume.labels),
-            "Subpath": mount.subpath,
+            "Subpath": "" if is_image else mount.subpath,
             "DriverConfig": driver,
         },
+        "ImageOptions": {"Subpath": mount.subpath if is_image else ""},
         "TmpfsOptions": {
             "SizeBytes": mount.tmpfs_size_bytes,
             "Mode": int(modes[-1], 8) if modes else 0,
@@ -218,8 +219,11 @@ def _mount(mount: Mount) -> Json:
             **basics,
             "ReadOnly": mount.read_only,
             "Exclusive": mount.exclusive,
+            "SingleNode": mount.single_node,
             "CreateSubpath": mount.create_subpath,
             "InMemory": mount.in_memory,
+            "Writable": mount.writable,
+            "SeedImage": mount.seed_image,
             **{name: without_empty(option) for name, option in options.items()},
         }
     )

@@ -57,8 +57,11 @@ def container_config(
         user=spec.user,
         hostname=hostname,
         labels=labels,
-        # The agent enforces `exclusive`; a runtime of an older version would refuse the field.
-        mounts=[to_message(replace(mount, exclusive=False), types_pb2.Mount) for mount in (*spec.mounts, *files)],
+        # The agent enforces `exclusive`, and the scheduler `single_node`; an older runtime would refuse the fields.
+        mounts=[
+            to_message(replace(mount, exclusive=False, single_node=False), types_pb2.Mount)
+            for mount in (*spec.mounts, *files)
+        ],
         capability_add=spec.capability_add,
         capability_drop=spec.capability_drop,
         read_only=spec.read_only,

@@ -96,7 +96,7 @@ ELSEWHERE: dict[type, set[str]] = {
     ContainerSpec: {"healthcheck", "readiness", "pre_stop", "drain_delay_seconds"}  # the agent's own work
     | {"mounts", "confinement", "tuning", "secrets", "configs"},  # covered by their fields
     Resources: {"generic"},  # only reservations have them, and they become variables
-    Mount: {"exclusive", "volume"},
+    Mount: {"exclusive", "single_node", "volume"},
 }
 MOUNT_TYPES = {
     **dict.fromkeys(("no_copy", "subpath", "create_subpath"), MountType.VOLUME),
