@@ -1,13 +1,19 @@
 """Answer the leader's queries about this node's volumes and disk usage. The relay carries them, and sets the deadline.
 
-The leader decides what the caller may see of an answer: manager/api/storage/node_storage.py.
+The leader decides what the caller may see and remove: node_storage.py and stack_volumes.py in manager/api/storage.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
+
+import msgspec
 
 from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.common.rules.disk_totals import cache_totals, container_totals, image_totals, volume_totals
+from pyswarm.common.specs.image_volumes import declared_volumes
+from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
@@ -15,9 +21,16 @@ _SERVICE_LABEL = "pyswarm.service"
 
 
 async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
-    """Turn a `GetNodeStorageRequest` into a `NodeStorageReport`. `runtime` is a channel to the runtime's socket."""
-    request = pb.GetNodeStorageRequest.FromString(query)
+    """Answer a `NodeStorageQuery` or a `GetNodeStorageRequest`. `runtime` is a channel to the runtime's socket."""
     stub: runtime_pb2_grpc.RuntimeAsyncStub = runtime_pb2_grpc.RuntimeStub(runtime)
+    operation = pb.NodeStorageQuery.FromString(query)
+    if operation.remove_volume:
+        return (await _remove_volume(stub, operation.remove_volume)).SerializeToString()
+    if operation.image:
+        config = await stub.GetImageConfig(runtime_pb2.GetImageConfigRequest(reference=operation.image))
+        paths = declared_volumes(msgspec.json.decode(config.json))
+        return pb.NodeStorageAnswer(volumes=runtime_pb2.ImageVolumes(paths=paths)).SerializeToString()
+    request = pb.GetNodeStorageRequest.FromString(query)
     volumes = (await stub.ListVolumes(runtime_pb2.ListVolumesRequest())).volumes
     containers = (await stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
     usage = runtime_pb2.DiskUsage()
@@ -28,6 +41,28 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     builder: build_pb2_grpc.BuilderAsyncStub = build_pb2_grpc.BuilderStub(runtime)
     cache = (await builder.ListBuildCache(build_pb2.ListBuildCacheRequest())).records
     return pb.NodeStorageReport(totals=storage_totals(volumes, containers, cache, usage)).SerializeToString()
+
+
+async def _remove_volume(stub: "runtime_pb2_grpc.RuntimeAsyncStub", name: str) -> pb.NodeStorageAnswer:
+    """Remove a plain directory volume. The runtime refuses if a container mounts it."""
+    volumes = (await stub.ListVolumes(runtime_pb2.ListVolumesRequest())).volumes
+    volume = next((volume for volume in volumes if volume.name == name), runtime_pb2.Volume())
+    if volume.options or volume.driver not in ("", LOCAL):
+        raise FailedPrecondition(
+            f"volume {name} has a driver or options, so its data may be shared or on other storage",
+            remedy=f"If it is no longer needed, run `pyswarm volume rm {name}` on its node.",
+        )
+    if volume.containers:
+        containers = (await stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
+        if any(c.id in volume.containers and _SERVICE_LABEL not in c.config.labels for c in containers):
+            raise FailedPrecondition(
+                f"volume {name} is in use by a standalone container",
+                remedy=f"`pyswarm volume inspect {name}` on its node names the container.",
+            )
+        return pb.NodeStorageAnswer(has_task_containers=True)
+    with suppress(NotFound):  # the runtime still records that the volume's data is no longer expected
+        await stub.RemoveVolume(runtime_pb2.RemoveVolumeRequest(name=name))
+    return pb.NodeStorageAnswer(is_removed=True)
 
 
 def describe_volumes(

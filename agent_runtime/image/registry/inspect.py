@@ -1,6 +1,7 @@
 """Query a registry without pulling: the digest of a tag, the tags of a repository, and the platforms of an image."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -8,14 +9,16 @@ from pyswarm.agent_runtime.image.manifest import (
     INDEX_TYPES,
     MANIFEST_TYPES,
     digest_of,
+    follow_indexes,
     is_index,
     read_json,
     read_manifest,
 )
 from pyswarm.agent_runtime.image.registry.client import Registry
 from pyswarm.agent_runtime.image.registry.pull import CONFIG_BYTES_MAX
+from pyswarm.common.specs.image_volumes import declared_volumes
 from pyswarm.common.values.image_reference import ImageReference
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 TAGS_MAX = 10_000
@@ -64,12 +67,25 @@ async def _describe(registry: Registry, ref: ImageReference) -> pb.RemoteImage:
             if len(config_data) > CONFIG_BYTES_MAX:
                 raise InvalidArgument(f"the config of {ref} has more than {CONFIG_BYTES_MAX} bytes")
         platforms = [read_json(bytes(config_data), f"the config of {ref}")]
-    return pb.RemoteImage(
+    image = pb.RemoteImage(
         digest=digest_of(data),
         media_type=str(document.get("mediaType") or (INDEX_TYPES if is_index(document) else MANIFEST_TYPES)[0]),
         size_bytes=len(data),
         platforms=[_platform(item) for item in platforms if isinstance(item, dict)],
     )
+    if is_index(document):
+        image.manifest_digest = _manifest_digest(image, data, str(ref))
+    else:
+        image.volumes.CopyFrom(pb.ImageVolumes(paths=declared_volumes(platforms[0] or {})))
+    return image
+
+
+def _manifest_digest(index: pb.RemoteImage, data: bytes, name: str) -> str:
+    """Return an index's entry for this machine, or else for its first platform; "" if it has no usable entry."""
+    for platform in ("", *index.platforms[:1]):
+        with suppress(NotFound, InvalidArgument):  # the platforms of such an index can still be described
+            return follow_indexes(index.digest, {index.digest: data}, name, platform)[-1]
+    return ""
 
 
 def _platform(platform: Mapping[str, Any]) -> str:

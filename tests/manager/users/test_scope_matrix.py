@@ -141,6 +141,7 @@ WITHOUT_STACK = {
     "Needs.ListUnmetNeeds",
     "RaftOperations.GetStatus",
     "Routes.GetProxy",
+    "StackVolumes.GetImageVolumes",
     "Users.WatchCaller",
     "Users.WhoAmI",
 }
@@ -149,8 +150,8 @@ WITHOUT_STACK = {
 NEED_TASKS = {"NodeStorage.GetNodeStorage", "Relay.Authorize", "Relay.ListProcesses", "Relay.Open"}
 """They need a running agent: tests/manager/relay/test_streams.py calls them in and out of a scope."""
 
-NEED_VOLUMES = {"Volumes.ListManagedVolumes"}
-"""tests/manager/api/test_volumes.py calls it in and out of a scope."""
+NEED_VOLUMES = {"Volumes.ListManagedVolumes", "StackVolumes.ListStackVolumes", "StackVolumes.RemoveStackVolume"}
+"""tests/manager/api/test_volumes.py and tests/e2e/projects/data.py call them in and out of a scope."""
 
 NEED_BACKUPS = {
     "TargetBackups.ListBackupFiles",

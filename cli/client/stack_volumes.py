@@ -1,0 +1,87 @@
+"""Client for the StackVolumes service: list and remove a stack's `local` volumes, and find an image's `VOLUME`s."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
+from pyswarm.cli.client.node_storage import QUERY_TIMEOUT_SECONDS
+from pyswarm.cli.client.older_managers import requiring_upgraded_managers
+from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.proto.errors import NoLeader, SwarmError, Unreachable
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+
+STOP_TIMEOUT_SECONDS: Final = 120.0
+"""How long a removal waits, for all volumes together, until the tasks that used them are gone."""
+
+_POLL_SECONDS: Final = 0.5
+_OLDER_MANAGER: Final = "a manager runs an older version, which cannot list or remove the volumes of a stack"
+
+
+class StackVolume(NamedTuple):
+    """A volume on one node. `is_node_lost` means that the node is down or was removed."""
+
+    name: str
+    node_id: str
+    node_name: str
+    is_node_lost: bool = False
+
+
+class VolumeRemoval(NamedTuple):
+    """The volume is gone unless there is an `error`, which includes its remedy. A `note` names data that remains."""
+
+    volume: StackVolume
+    error: str = ""
+    note: str = ""
+
+
+async def list_stack_volumes(client: ControlClient, stack: str) -> list[StackVolume]:
+    """Return the volumes named `STACK_...` that the stack's tasks have used, also if the stack was removed.
+
+    The volumes of global services are known only while the stack exists.
+    """
+    with requiring_upgraded_managers(_OLDER_MANAGER):
+        request = pb.ListStackVolumesRequest(stack=stack)
+        response = await _stub(client).ListStackVolumes(request, timeout=CALL_TIMEOUT_SECONDS)
+    return [StackVolume(item.name, item.node_id, item.node_name, item.is_node_lost) for item in response.volumes]
+
+
+async def remove_stack_volumes(
+    client: ControlClient, stack: str, volumes: Sequence[StackVolume]
+) -> list[VolumeRemoval]:
+    """Delete these volumes of a removed stack. Raises errors of the whole cluster, such as a lost quorum."""
+    deadline = asyncio.get_running_loop().time() + STOP_TIMEOUT_SECONDS
+    removals = []
+    for volume in volumes:
+        try:
+            removals.append(await _remove(client, stack, volume, deadline))
+        except (NoLeader, Unreachable):
+            raise
+        except SwarmError as error:
+            removals.append(VolumeRemoval(volume, ". ".join(filter(None, (error.message, error.remedy)))))
+    return removals
+
+
+async def _remove(client: ControlClient, stack: str, volume: StackVolume, deadline: float) -> VolumeRemoval:
+    request = pb.RemoveStackVolumeRequest(stack=stack, name=volume.name, node_id=volume.node_id)
+    while True:
+        with requiring_upgraded_managers(_OLDER_MANAGER):
+            response = await _stub(client).RemoveStackVolume(request, timeout=QUERY_TIMEOUT_SECONDS)
+        if not response.is_stopping:
+            return VolumeRemoval(volume, note=response.note)
+        if asyncio.get_running_loop().time() >= deadline:
+            problem = f"volume {volume.name} was not removed: tasks on node {volume.node_name} still use it"
+            return VolumeRemoval(volume, f"{problem}. Repeat the command when they have stopped.")
+        await asyncio.sleep(_POLL_SECONDS)
+
+
+async def image_volumes_on_nodes(client: ControlClient, image: str, services: Sequence[str]) -> list[str] | None:
+    """Return the paths of an image's `VOLUME`s, or None if neither the cluster nor these services have the image."""
+    request = pb.GetImageVolumesRequest(reference=image, services=services)
+    with requiring_upgraded_managers(_OLDER_MANAGER):
+        response = await _stub(client).GetImageVolumes(request, timeout=CALL_TIMEOUT_SECONDS)
+    return list(response.volumes.paths) if response.HasField("volumes") else None
+
+
+def _stub(client: ControlClient) -> Any:
+    return service_stub(client.channel, pb, "StackVolumes")
