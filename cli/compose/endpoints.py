@@ -13,6 +13,7 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.routes import is_route
 from pyswarm.common.values.ports import (
     ANY_ADDRESSES,
+    LOOPBACK,
     PORT_MAX,
     check_protocol,
     parse_short_port,
@@ -23,11 +24,14 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import PortConfig
 from pyswarm.proto.model.states import PublishMode
 
+LOOPBACK_KEY = "x-loopback"
+"""Makes a port's `host_ip` count, which Docker's `stack deploy` ignores. `pyswarm up` sets it."""
+
 _PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
 
 
 class RestrictedPort(Struct, frozen=True):
-    """A port that the file binds to one address. pyswarm publishes a service's ports on all addresses."""
+    """A port that the file binds to one address, and that would be published on all addresses."""
 
     port: PortConfig
     address: str
@@ -75,7 +79,7 @@ def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig
 
 def _restricted(service: Section, entries: Iterable[tuple[Node, PortConfig]]) -> tuple[RestrictedPort, ...]:
     ports = (RestrictedPort(port, _address(service, node), node.location) for node, port in entries)
-    return tuple(item for item in ports if item.address not in ANY_ADDRESSES)
+    return tuple(item for item in ports if item.address not in ANY_ADDRESSES and not item.port.host_ip)
 
 
 def _address(service: Section, node: Node) -> str:
@@ -96,6 +100,7 @@ def _long_ports(port: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
         protocol=protocol,
         target_port=_port_number(port, "target", minimum=1),
         publish_mode=port.choice("mode", _PUBLISH_MODES, PublishMode.INGRESS),
+        host_ip=(port.text("host_ip") or LOOPBACK) if port.flag(LOOPBACK_KEY) else "",
     )
     return tuple(replace(config, published_port=number) for number in _published_numbers(port))
 

@@ -29,6 +29,8 @@ from pyswarm.common.values.ports import PORT_MAX
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE, NetworkReference, NetworkSpec, PortMapping
 
+IMPLIED_KEY = "x-implied-network"
+
 _NetworkUses = dict[str, NetworkReference]
 """A service's networks by their names in the cluster."""
 
@@ -65,7 +67,7 @@ def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> Serv
         else:
             sections = _without_bridge(service, dict(_sections(service, declared)), declared, warnings)
             used |= sections.keys()
-            if not _has_networks(service):
+            if not _lists_networks(service):
                 on_default.add(name)
             uses[name] = _network_uses(service, name, sections, declared, warnings)
     _add_links(entries, uses, warnings)
@@ -74,10 +76,15 @@ def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> Serv
         {name: tuple(refs[network] for network in sorted(refs)) for name, refs in uses.items()},
         specs_of(declared, used, stack=stack, warnings=warnings),
         {network.name: network.location for network in external},
-        is_implied=not any(map(_has_networks, (top, *entries.values()))),
+        is_implied=not any(map(_lists_networks, (top, *entries.values()))),
         on_default=frozenset(on_default),
         expected=tuple(map(expected_spec, external)),
     )
+
+
+def _lists_networks(section: Section) -> bool:
+    """Whether the author has listed any, as opposed to `pyswarm up`, which adds aliases on the default network."""
+    return _has_networks(section) and not section.flag(IMPLIED_KEY)
 
 
 def _has_networks(section: Section) -> bool:

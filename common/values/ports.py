@@ -23,6 +23,8 @@ _WITH_ADDRESS = re.compile(
 ANY_ADDRESSES = ("", "0.0.0.0", "::")
 """The wildcard addresses. A published port listens on every address anyway."""
 _ANY_ADDRESS = "0.0.0.0:"
+LOOPBACK = "127.0.0.1"
+_LOOPBACK_IPV4 = re.compile(r"127(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}")
 PROTOCOLS = ("tcp", "udp")
 PORT_MAX = 65535
 _REMEDY = "Write [PUBLISHED:]TARGET[/tcp|udp], for example 8080:80 or 9000-9002:9000-9002/udp."
@@ -64,6 +66,11 @@ def without_address(text: str) -> tuple[str, str]:
         return "", text
     address = match["address"].strip("[]")
     return "" if address in ANY_ADDRESSES else address, match["port"]
+
+
+def is_loopback_ipv4(address: str) -> bool:
+    """Whether a text is an address in 127.0.0.0/8 that a client can connect to, in its canonical form."""
+    return _LOOPBACK_IPV4.fullmatch(address) is not None and address not in ("127.0.0.0", "127.255.255.255")
 
 
 def is_chosen_by_node(port: PortConfig) -> bool:

@@ -4,8 +4,8 @@ from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, address_for, no
 from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import ResourceExhausted
-from pyswarm.proto.model.networks import VirtualAddress
-from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.networks import VirtualAddress, virtual_address_key
+from pyswarm.proto.model.objects import Network, Service
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -19,8 +19,13 @@ def allocate_virtual_ips(snapshot: Snapshot, spec: ServiceSpec, service: Service
     previous = {vip.network_id: vip.address for vip in service.virtual_addresses} if service is not None else {}
     addresses = []
     for network in networks_of(snapshot, spec.task_template):
-        address = previous.get(network.id) or address_for(snapshot, network, spec.name)
+        address = previous.get(network.id) or _new_address(snapshot, network, spec.name)
         if not address:
             raise ResourceExhausted(f"service {spec.name}: {no_address_reason(network)}", remedy=NETWORK_FULL_REMEDY)
         addresses.append(VirtualAddress(network.id, address))
     return tuple(addresses)
+
+
+def _new_address(snapshot: Snapshot, network: Network, service_name: str) -> str:
+    reserved = network.subnets[0].aux_addresses.get(virtual_address_key(service_name))
+    return reserved if reserved and not snapshot.holder_of(reserved) else address_for(snapshot, network, service_name)

@@ -33,6 +33,11 @@ DEFAULT_DATA_PATH_PORT: Final = 4789
 """The defaults for the cluster's spec. The size is a prefix length."""
 
 
+def virtual_address_key(service_name: str) -> str:
+    """Return the key in `Subnet.aux_addresses` that reserves an address as this service's virtual IP."""
+    return f"service:{service_name}"
+
+
 class Subnet(Struct, frozen=True, omit_defaults=True, gc=False):
     """Addresses are allocated from `ip_range`, or else the whole subnet, except the gateway and auxiliary addresses."""
 

@@ -105,7 +105,7 @@ OperationVolume: repository backup_id new_copy_id old_copy_id displaced_copy_id
 PendingJob: node_id snapshot_id
 Placement: constraints preferences affinities
 Platform: architecture os
-PortConfig: name protocol
+PortConfig: name protocol host_ip
 PortMapping: protocol
 Proxy: account_key_pem account_thumbprint local_ca_pem local_ca_key_pem placeholder_pem
 ProxySpec: constraints image acme_directory acme_email acme_ca_pem

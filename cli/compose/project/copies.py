@@ -1,0 +1,188 @@
+"""Keep a preview, or a scoped user's deployment, to volumes, networks, secrets and configs of its own stack (pure).
+
+A preview is a project that is deployed under another name than its own. cli/projects/previews.py gives it free ports.
+"""
+
+import re
+from collections.abc import Callable, Collection, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.project.trees import with_entries, without_keys
+from pyswarm.cli.compose.reader import Section
+from pyswarm.proto.model.networks import BUILT_IN, HOST
+from pyswarm.proto.model.users import UserSpec
+
+_KINDS: Final = ("volumes", "networks", "secrets", "configs")
+_VARIABLE: Final = "${COMPOSE_PROJECT_NAME}"
+
+NamesInUse = Collection[tuple[str, str]]
+"""The kind, such as "volumes", and the name of each object that a stack already uses."""
+
+
+def is_preview(project: Project) -> bool:
+    return project.name != project.default_name
+
+
+def has_explicit_names(project: Project) -> bool:
+    top = Section(project.tree, "")
+    return any(entry.text("name") and not _is_external(entry) for kind in _KINDS for _, entry in _entries(top, kind))
+
+
+def as_preview(project: Project, in_use: NamesInUse = ()) -> Project:
+    """Return a preview without the names and subnets that the main project has too; any other project unchanged.
+
+    A name in `in_use` stays, so that a stack never leaves its data behind. Raises InvalidStackFile.
+    """
+    if not is_preview(project):
+        return project
+    warnings, top = Warnings(), Section(project.tree, "")
+    _check_devices(top, project.name, in_use)
+    for location, subject in _shared_objects(top, project.name):
+        warnings.add(location, subject, f"is shared with {project.default_name}: this preview uses the same one")
+    tree = _with_own_names(project, lambda kind, name, _: (kind, name) not in in_use)
+    return replace(project, tree=_without_subnets(tree, in_use), warnings=(*project.warnings, *warnings.lines()))
+
+
+def within_scope(project: Project, user: UserSpec | None, in_use: NamesInUse) -> Project:
+    """Replace the names that `user` may not create by the stack's own.
+
+    A stack that already uses the replacement keeps it, whoever deploys: an admin's deploy must find the same volumes.
+    """
+    warnings, tree = Warnings(), project.tree
+    if user is not None and user.is_scoped:
+        tree = _with_shared_networks_external(tree, user)
+
+    def should_rename(kind: str, name: str, own_name: str) -> bool:
+        is_forbidden = user is not None and user.is_scoped and not _is_in_scope(name, user)
+        if (kind, name) in in_use or not (is_forbidden or (kind, own_name) in in_use):
+            return False
+        subject = f"{kind.removesuffix('s')} {name} is named {own_name}"
+        warnings.add(project.tree.keys[kind], subject, "in the cluster, since a stack's users are limited to its names")
+        return True
+
+    tree = _with_own_names(replace(project, tree=tree), should_rename)
+    return replace(project, tree=tree, warnings=(*project.warnings, *warnings.lines()))
+
+
+def _is_in_scope(name: str, user: UserSpec) -> bool:
+    """The managers decide (manager/access/scope.py); this only predicts their answer."""
+    return any(
+        name.startswith(stack[:-1]) and "_" in name[len(stack) - 1 :]
+        if stack.endswith("*")
+        else name.startswith(f"{stack}_")
+        for stack in user.stacks
+    )
+
+
+def _with_shared_networks_external(tree: Table, user: UserSpec) -> Table:
+    """A network that an admin has shared with the user exists already."""
+    shared = {name.casefold() for name in user.networks}
+    changes: dict[str, Node] = {
+        key: with_entries(
+            without_keys(entry.table, entry.table.entries.keys() - {"name"}),
+            {"external": Scalar("true", entry.location)},
+        )
+        for key, entry in _entries(Section(tree, ""), "networks")
+        if not _is_external(entry) and entry.text("name").casefold() in shared
+    }
+    return _with_changed_entries(tree, "networks", changes)
+
+
+def _with_own_names(project: Project, should_rename: Callable[[str, str, str], bool]) -> Table:
+    """Rename to STACK_KEY where `should_rename(kind, name, new name)`. Keys that name one object still do."""
+    tree, prefix = project.tree, f"{project.name}_"
+    for kind in _KINDS:
+        entries = [(key, entry) for key, entry in _entries(Section(tree, ""), kind) if not _is_external(entry)]
+        own_names = {f"{project.default_name}_{key}": prefix + key for key, entry in entries if not entry.text("name")}
+        changes: dict[str, Node] = {}
+        for key, entry in entries:
+            if (name := entry.text("name")) and not name.startswith(prefix):
+                own_name = own_names.setdefault(name, prefix + (name if "{{" in name else key))
+                if should_rename(kind, name, own_name):
+                    changes[key] = with_entries(entry.table, {"name": Scalar(own_name, entry.table.keys["name"])})
+        tree = _with_changed_entries(tree, kind, changes)
+    return tree
+
+
+def _without_subnets(tree: Table, in_use: NamesInUse) -> Table:
+    """Two networks cannot have one subnet, so the managers choose the preview's."""
+    changes: dict[str, Node] = {
+        key: without_keys(entry.table, ["ipam"])
+        for key, entry in _entries(Section(tree, ""), "networks")
+        if entry.get("ipam") is not None
+        and not any(("subnets", subnet) in in_use for subnet in _subnets(entry.section("ipam")))
+    }
+    return _with_changed_entries(tree, "networks", changes)
+
+
+def _subnets(ipam: Section) -> Iterator[str]:
+    return (Section(item, ipam.path).text("subnet") for item in ipam.items("config") if isinstance(item, Table))
+
+
+def _check_devices(top: Section, stack: str, in_use: NamesInUse) -> None:
+    """A volume with a `device` has the same content under any name."""
+    for key, entry in _entries(top, "volumes"):
+        options = {name: (value or "", location) for name, value, location in entry.pairs("driver_opts")}
+        device, location = options.get("device", ("", entry.location))
+        is_temporary = options.get("type", ("",))[0] == "tmpfs"
+        is_read_only = "ro" in options.get("o", ("",))[0].split(",")
+        is_deployed = ("volumes", entry.text("name") or f"{stack}_{key}") in in_use
+        if device and not _mentions(device, stack) and not (is_temporary or is_read_only or is_deployed):
+            raise failure(
+                location,
+                f"{entry.path}: preview {stack} would write to {device}, which holds the main project's data",
+                f"Give the preview another device in an override file (-f), such as one with {_VARIABLE} in its path. "
+                "Do not change the main project's device.",
+            )
+
+
+def _shared_objects(top: Section, stack: str) -> Iterator[tuple[FilePosition, str]]:
+    for kind in _KINDS:
+        for key, entry in _entries(top, kind):
+            legacy_name = entry.section("external").text("name") if isinstance(entry.get("external"), Table) else ""
+            name = entry.text("name") or legacy_name or key
+            if _is_external(entry) and not _mentions(name, stack) and name not in BUILT_IN:
+                yield entry.location, f"external {kind.removesuffix('s')} {name}"
+    for _, service in _entries(top, "services"):
+        if service.text("network_mode") == HOST:
+            yield service.table.keys["network_mode"], "the nodes' own network"
+        for mount in service.items("volumes"):
+            if (path := _writable_node_path(mount)) and not _mentions(path, stack):
+                yield mount.location, f"the nodes' path {path}"
+
+
+def _mentions(text: str, stack: str) -> bool:
+    """Whether the stack's name is a word in a name or path, as it is where the file has ${COMPOSE_PROJECT_NAME}."""
+    return re.search(rf"(?<![a-zA-Z0-9]){re.escape(stack)}(?![a-zA-Z0-9])", text) is not None
+
+
+def _writable_node_path(mount: Node) -> str:
+    if isinstance(mount, Table):
+        section = Section(mount, "volumes")
+        source, is_read_only = section.text("source"), section.flag("read_only")
+    else:
+        source, *rest = mount.text.split(":") if isinstance(mount, Scalar) else ("",)
+        is_read_only = not rest or "ro" in rest[-1].split(",")
+    return source if source.startswith(("/", "~")) and not is_read_only else ""
+
+
+def _entries(top: Section, kind: str) -> list[tuple[str, Section]]:
+    if not isinstance(top.get(kind), Table):
+        return []
+    section = top.section(kind)
+    return [(key, section.section(key)) for key in section.table.entries]
+
+
+def _is_external(entry: Section) -> bool:
+    return isinstance(entry.get("external"), Table) or entry.flag("external")
+
+
+def _with_changed_entries(tree: Table, kind: str, changes: dict[str, Node]) -> Table:
+    if not changes:
+        return tree
+    return with_entries(tree, {kind: with_entries(Section(tree, "").section(kind).table, changes)})

@@ -1,0 +1,140 @@
+"""Keep a project from colliding with other stacks: its names before it is parsed, and its ports and routes afterwards.
+
+The rules for names are in cli/compose/project/copies.py. A scoped user sees only the services of its own stacks, so a
+port or host that another stack has is found only by the managers, who then refuse the deploy.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
+from pyswarm.cli.client.networks import NetworksClient
+from pyswarm.cli.client.stack_volumes import list_stack_volumes
+from pyswarm.cli.compose.parse import StackFile
+from pyswarm.cli.compose.project.copies import as_preview, has_explicit_names, is_preview, within_scope
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.errors import AlreadyExists, ResourceExhausted
+from pyswarm.proto.model.objects import STACK_LABEL, Service
+from pyswarm.proto.model.spec import PortConfig, ServiceSpec, mounts_of
+from pyswarm.proto.model.users import DEFAULT_PORTS, PortRange, UserSpec
+from pyswarm.proto.v1 import users_pb2
+
+__all__ = ["as_preview", "assign_ports", "check_hosts", "with_free_ports", "with_own_names"]
+
+_REPLACED_NAME: Final = "instead-of-{}"
+"""The name of a preview's port that got another number. It lets a later deploy find that number again."""
+
+
+async def with_own_names(client: ControlClient, project: Project) -> Project:
+    """Apply `as_preview` and `within_scope`, given what the stack already uses. Raises InvalidStackFile, SwarmError."""
+    if not is_preview(project) and not has_explicit_names(project):
+        return project
+    templates = [row.service.spec.task_template for row in await client.services(stack=project.name)]
+    in_use = {("volumes", mount.source) for template in templates for mount in mounts_of(template)}
+    in_use |= {("volumes", volume.name) for volume in await list_stack_volumes(client, project.name)}
+    for network in (await NetworksClient.beside(client).networks()).networks:
+        if network.spec.labels.get(STACK_LABEL) == project.name:
+            in_use |= {("networks", network.spec.name), *(("subnets", item.subnet) for item in network.spec.subnets)}
+    return within_scope(as_preview(project, in_use), await _current_user(client), in_use)
+
+
+async def with_free_ports(client: ControlClient, project: Project, stack: StackFile) -> StackFile:
+    """Apply `assign_ports` to a parsed project, and check a preview's routes. Raises SwarmError."""
+    endpoints = [spec.endpoint_spec for spec in stack.services]
+    ports = [port for endpoint in endpoints for port in endpoint.ports]
+    may_collide = is_preview(project) and (ports or any(endpoint.routes for endpoint in endpoints))
+    if not may_collide and all(port.published_port for port in ports):
+        return stack
+    services, user = [row.service for row in await client.services()], await _current_user(client)
+    if is_preview(project):
+        check_hosts(stack.services, services, project.name)
+    allowed = user.allowed_ports if user is not None and user.is_scoped else ()
+    specs = assign_ports(stack.services, services, stack=project.name, allowed=allowed, may_move=is_preview(project))
+    return replace(stack, services=specs)
+
+
+def assign_ports(
+    specs: Sequence[ServiceSpec],
+    services: Sequence[Service],
+    *,
+    stack: str,
+    allowed: Sequence[PortRange],
+    may_move: bool,
+) -> tuple[ServiceSpec, ...]:
+    """Return `specs` with a free number for each port that needs one, given the cluster's `services` (pure).
+
+    `allowed` are a scoped user's ports: the managers and nodes would choose from others. With `may_move`, a number that
+    is taken or not allowed is replaced too. A port keeps the number that it got before. Raises ResourceExhausted.
+    """
+    deployed = {service.spec.name: service for service in services if service.stack == stack}
+    others = {port.published_port for service in services if service.stack != stack for port in _ports_of(service)}
+    requested = {port.published_port for spec in specs for port in spec.endpoint_spec.ports}
+    reserved = others | requested | {port.published_port for service in deployed.values() for port in service.ports}
+    free = (n for ports in allowed or DEFAULT_PORTS for n in range(ports.first, ports.last + 1) if n not in reserved)
+    reused: set[tuple[int, str]] = set()
+
+    def is_usable(number: int) -> bool:
+        return number not in others and (not allowed or any(number in ports for ports in allowed))
+
+    def assigned(spec: ServiceSpec, port: PortConfig) -> PortConfig:
+        if not (may_move if port.published_port else allowed):
+            return port
+        moved = replace(port, name=_REPLACED_NAME.format(port.published_port)) if port.published_port else port
+        earlier = (n for n in _earlier_numbers(deployed.get(spec.name), moved) if (n, port.protocol) not in reused)
+        number = next((n for n in earlier if n and is_usable(n) and n not in requested), 0)
+        if not number and port.published_port and is_usable(port.published_port):
+            return port
+        if not (number := number or next(free, 0)):
+            raise ResourceExhausted(
+                f"service {spec.name}: no port in {', '.join(map(str, allowed or DEFAULT_PORTS))} is free",
+                remedy="Take down a preview that is no longer needed, or ask an admin for more ports: "
+                "`pyswarm user update --ports`.",
+            )
+        reused.add((number, port.protocol))
+        return replace(moved, published_port=number)
+
+    return tuple(
+        replace(spec, endpoint_spec=replace(spec.endpoint_spec, ports=ports))
+        for spec in specs
+        for ports in [tuple(assigned(spec, port) for port in spec.endpoint_spec.ports)]
+    )
+
+
+def check_hosts(specs: Sequence[ServiceSpec], services: Sequence[Service], stack: str) -> None:
+    """Raise AlreadyExists if a preview routes a host that another stack has (pure)."""
+    holders = {
+        route.host: service
+        for service in services
+        if service.stack != stack
+        for route in service.spec.endpoint_spec.routes
+    }
+    for spec in specs:
+        for host in (route.host for route in spec.endpoint_spec.routes if route.host in holders):
+            domain = host.removeprefix("*.") or "example.com"
+            raise AlreadyExists(
+                f"preview {stack} cannot route host {host or '*'}: service {holders[host].spec.name} has it",
+                remedy="Give each copy a host of its own, for example in an override file for previews (-f): "
+                f"${{COMPOSE_PROJECT_NAME}}.{domain} becomes {stack}.{domain}.",
+            )
+
+
+def _ports_of(service: Service) -> Sequence[PortConfig]:
+    """A service on the host network has no allocated ports, but listens on those of its spec."""
+    return service.ports or service.spec.endpoint_spec.ports
+
+
+def _earlier_numbers(service: Service | None, port: PortConfig) -> Iterator[int]:
+    for old in service.ports if service is not None else ():
+        if (old.name, old.target_port, old.protocol) == (port.name, port.target_port, port.protocol):
+            yield old.published_port
+
+
+async def _current_user(client: ControlClient) -> UserSpec | None:
+    """Return None for root on a node."""
+    stub = service_stub(client.channel, users_pb2, "Users")
+    response = await stub.WhoAmI(users_pb2.WhoAmIRequest(), timeout=CALL_TIMEOUT_SECONDS)
+    return from_message(response.user.spec, UserSpec) if response.HasField("user") else None
