@@ -51,6 +51,7 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     UpdateConfig,
 )
+from pyswarm.common.values.ports import is_loopback_ipv4
 from pyswarm.proto.model.states import FailureAction, PlacementStrategy, PublishMode, UpdateOrder
 
 GROUP_ID_MAX: Final = 2**32 - 2
@@ -251,6 +252,11 @@ def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
             yield Problem(f"port {label}: the target port is out of range", "Target ports are 1 to 65535.")
         if not 0 <= port.published_port <= 65535:
             yield Problem(f"port {label}: the published port is out of range", "Published ports are 1 to 65535.")
+        if port.host_ip and not is_loopback_ipv4(port.host_ip):
+            yield Problem(
+                f"port {label}: {port.host_ip[:80]!r} is not an IPv4 loopback address",
+                "Use 127.0.0.1 to keep the port off the network. A port cannot be limited to another address.",
+            )
         yield from _unset_problems(f"port {label}: publish mode", port.publish_mode)
         if endpoint.mode == "dnsrr" and port.publish_mode is PublishMode.INGRESS:
             yield Problem(
