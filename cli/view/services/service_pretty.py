@@ -91,6 +91,7 @@ def service_fields(service: Service, *, now: float, replicas: int | None = None)
         (
             "Ports",
             [
+                f"{p.host_ip + ':' if p.host_ip else ''}"
                 f"{p.published_port or '(any)'}:{p.target_port}/{p.protocol} {p.publish_mode.name.lower()}"
                 for p in ports_of(service)
             ],
