@@ -19,8 +19,8 @@ import msgspec
 from pyswarm.cli.client.build import Directory, list_entries
 from pyswarm.cli.flags.build import directory_of
 from pyswarm.cli.projects.builds import ImageBuild, normalized_image
+from pyswarm.cli.projects.dockerfile_reads import EVERYTHING, covers, dependencies_of
 from pyswarm.cli.projects.file_hashes import add_hashes
-from pyswarm.common.dockerfile.dependencies import EVERYTHING, covers, dependencies_of
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.patterns import matches_at_or_below, walk
