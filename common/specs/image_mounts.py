@@ -7,6 +7,10 @@ from msgspec.structs import replace
 from pyswarm.proto.model.objects import WrittenFiles
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, TaskSpec, map_containers, mounts_of
 
+OWNER_LABEL: Final = "com.pyswarm.volume.owner"
+OWNER_CONTAINER: Final = "container"
+"""With this value of the label in a mount, an empty volume that belongs to root is given to the container's user."""
+
 WRITTEN_PATHS_MAX: Final = 10
 """How many of a task's written files are reported by name."""
 

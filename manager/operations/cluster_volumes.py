@@ -91,7 +91,9 @@ def with_conversions_kept(snapshot: Snapshot, service: Service, previous: Servic
 
     def convert(container: ContainerSpec) -> ContainerSpec:
         mounts = (
-            replace(mount, volume=converted.get(mount.source, mount.volume)) if is_node_local_volume(mount) else mount
+            replace(mount, volume=converted[mount.source], seed_image="")
+            if is_node_local_volume(mount) and mount.source in converted
+            else mount
             for mount in container.mounts
         )
         return replace(container, mounts=tuple(mounts))

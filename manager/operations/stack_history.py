@@ -8,6 +8,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.image_mounts import service_without_seeds
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import OutOfSequence
 from pyswarm.proto.model.objects import Deployment, Stack
@@ -43,6 +44,8 @@ def after_deploy(
     record = replace(stack, services=deployment.services, networks=deployment.networks)
     if not deployment.replaced_payloads and (record == stack or (is_undoable and _is_reordered(stack, record))):
         return stack
+    if not deployment.replaced_payloads and _differs_only_in_seeds(stack, record):
+        return record
     # A rollback restores only a version that was replaced once, so two deploys that replace some are not merged.
     if amends and not (stack.replaced_payloads and deployment.replaced_payloads):
         return replace(record, replaced_payloads=stack.replaced_payloads or deployment.replaced_payloads)
@@ -69,6 +72,11 @@ def after_undo(stack: Stack) -> Stack:
         deploys=stack.deploys - 1,
         earlier=None,
     )
+
+
+def _differs_only_in_seeds(old: Stack, new: Stack) -> bool:
+    old, new = (replace(stack, services=tuple(map(service_without_seeds, stack.services))) for stack in (old, new))
+    return old == new
 
 
 def _is_reordered(old: Stack, new: Stack) -> bool:

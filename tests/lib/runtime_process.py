@@ -31,7 +31,7 @@ class DirectoryImage:
 
 class DirectoryImages:
     """An image store that holds one unpacked directory under the name `rootfs`, and again as `database`, whose config
-    declares volumes."""
+    declares volumes. The name `layers:A:B` is an image of the directories A and B."""
 
     def __init__(self, layer: Path) -> None:
         self._image = DirectoryImage((layer,))
@@ -39,6 +39,8 @@ class DirectoryImages:
         self._database = DirectoryImage((layer,), "sha256:" + "1" * 64, declares)
 
     async def resolve(self, reference_or_id: str) -> DirectoryImage:
+        if reference_or_id.startswith("layers:"):
+            return DirectoryImage(tuple(map(Path, reference_or_id.split(":")[1:])), "sha256:" + "2" * 64)
         if reference_or_id in ("database", self._database.id):
             return self._database
         if reference_or_id not in ("rootfs", self._image.id):

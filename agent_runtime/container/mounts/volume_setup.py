@@ -18,10 +18,11 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_descriptor
 from pyswarm.agent_runtime.volume import SUBPATH_MARK
-from pyswarm.agent_runtime.volume.origin import VolumeOrigin
+from pyswarm.agent_runtime.volume.origin import VolumeOrigin, has_cluster_driver
 from pyswarm.agent_runtime.volume.ownership import apply_group, apply_owner
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.log import get_logger
+from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL
 from pyswarm.common.specs.task_directory import FS_GROUP_MARKS
 from pyswarm.common.specs.volume_options import is_bind_volume
 from pyswarm.proto.errors import FailedPrecondition
@@ -104,20 +105,38 @@ def writer_of(spec: Spec, rootfs: int, target: str) -> tuple[int, int]:
 
 
 def own_seeded_files(config: pb.ContainerConfig, spec: Spec, rootfs: int, volumes: Volumes) -> None:
-    """Give a seeded volume's files to the first user other than root who mounts them for writing. Raises OSError.
+    """Give a seeded volume's files, or an empty volume with OWNER_LABEL, to the first user other than root who mounts
+    them for writing. Raises OSError.
 
     The container that created the volume may only read it, or may mount another subpath. `fs_group` takes precedence.
     """
     for mount in () if config.fs_group else config.mounts:
-        if mount.seed_image and not mount.read_only and volumes.is_seeded(mount.source):
+        if mount.type != types.VOLUME or mount.read_only:
+            continue
+        is_seeded = bool(mount.seed_image) and volumes.is_seeded(mount.source)
+        if is_seeded or _asks_for_owner(mount, volumes):
             with directory_descriptor(volumes.directory(mount.source)) as root:
                 try:
                     top = openat2(root, mount.subpath or ".", os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)
                 except OSError as error:  # mounting it fails too, with a better message
-                    log.debug("failed to open a seeded volume's subpath", volume=mount.source, error=error)
+                    log.debug("failed to open a volume's subpath", volume=mount.source, error=error)
                     continue
             with closing_descriptor(top):
-                apply_owner(top, writer_of(spec, rootfs, mount.target))
+                if is_seeded or _is_empty_directory(top):
+                    apply_owner(top, writer_of(spec, rootfs, mount.target))
+
+
+def _asks_for_owner(mount: types.Mount, volumes: Volumes) -> bool:
+    if not mount.source or mount.volume.labels.get(OWNER_LABEL) != OWNER_CONTAINER:
+        return False
+    return not has_cluster_driver(mount) and not volumes.origin_of(mount.source).is_mounted
+
+
+def _is_empty_directory(path: int) -> bool:
+    if not stat.S_ISDIR(os.fstat(path).st_mode):
+        return False
+    with os.scandir(f"/proc/self/fd/{path}") as entries:
+        return next(entries, None) is None
 
 
 def _needs_fs_group(mount: types.Mount) -> bool:
