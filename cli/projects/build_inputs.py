@@ -19,7 +19,7 @@ import msgspec
 from pyswarm.cli.client.build import Directory, list_entries
 from pyswarm.cli.flags.build import directory_of
 from pyswarm.cli.projects.builds import ImageBuild, normalized_image
-from pyswarm.cli.projects.dockerfile_reads import EVERYTHING, covers, dependencies_of
+from pyswarm.cli.projects.dockerfile_reads import EVERYTHING, covers, predict_reads
 from pyswarm.cli.projects.file_hashes import add_hashes
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.common.dockerfile.lines import BYTES_MAX
@@ -74,7 +74,7 @@ def read_recipe(build: ImageBuild) -> Recipe:
     contexts = {normalized_image(name): name for name in build.named_contexts} | {"": ""}
     patterns: dict[str, tuple[str, ...]] = {}
     images = set()
-    for source, paths in dependencies_of(dockerfile, target=build.target, arguments=build.arguments).patterns.items():
+    for source, paths in predict_reads(dockerfile, target=build.target, arguments=build.arguments).items():
         if (name := contexts.get(normalized_image(source))) is not None:
             patterns[name] = (*patterns.get(name, ()), *paths)
         elif source != "scratch":

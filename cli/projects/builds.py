@@ -191,10 +191,11 @@ class _Parser:
             message = f"{build.path} has both dockerfile and dockerfile_inline"
             raise failure(build.table.keys["dockerfile_inline"], message, "Remove one of them.")
         arguments = {name: project.environment.get(name) if v is None else v for name, v, _ in build.pairs("args")}
+        default_context = self._context(".")
         return ImageBuild(
             name=image_name(project.name, self._key),
             stack=project.name,
-            context=build.parsed("context", self._context, Path(project.directory)),
+            context=build.parsed("context", self._context, default_context),
             dockerfile=build.text("dockerfile"),
             dockerfile_text=build.text("dockerfile_inline") or None,
             named_contexts=self._named_contexts(),

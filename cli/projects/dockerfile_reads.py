@@ -6,8 +6,6 @@ requests with `covers`.
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from msgspec import Struct
-
 from pyswarm.common.dockerfile.budget import Budget
 from pyswarm.common.dockerfile.flags import run_mount
 from pyswarm.common.dockerfile.image_config import clean_path
@@ -20,16 +18,12 @@ from pyswarm.common.dockerfile.words import expand
 EVERYTHING = ("/",)
 
 
-class Dependencies(Struct, frozen=True):
-    """`patterns` has the paths that are read from each source: "" is the main context, and any other key is an image
-    or a named context, as FROM or `--from` spells it.
+def predict_reads(dockerfile: Dockerfile, *, target: str, arguments: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
+    """Return the patterns that the target, and the stages that it needs, read from each source.
+
+    "" is the main context. Any other source is an image or a named context, as FROM or `--from` spells it.
+    Raises InvalidDockerfile.
     """
-
-    patterns: Mapping[str, tuple[str, ...]]
-
-
-def dependencies_of(dockerfile: Dockerfile, *, target: str, arguments: Mapping[str, str]) -> Dependencies:
-    """Return what the target stage and the stages that it needs read. Raises InvalidDockerfile."""
     names = [stage.name for stage in dockerfile.stages]
     reads = _Reader(dockerfile, arguments).reads_by_stage()
     pending = [names.index(target.lower()) if target and target.lower() in names else len(names) - 1]
@@ -42,7 +36,7 @@ def dependencies_of(dockerfile: Dockerfile, *, target: str, arguments: Mapping[s
             elif source not in visited and source < len(names):
                 visited.add(source)
                 pending.append(source)
-    return Dependencies({source: tuple(sorted(paths)) for source, paths in patterns.items()})
+    return {source: tuple(sorted(paths)) for source, paths in patterns.items()}
 
 
 def covers(predicted: Collection[str], requested: Sequence[str]) -> bool:

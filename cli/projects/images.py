@@ -57,7 +57,7 @@ async def find_images(
 ) -> dict[str, ImageStatus]:
     """Return the status of each build by name, dependencies first. This changes nothing in the cluster.
 
-    With `rebuild`, every image that has a base image or a remote context counts as missing. Raises SwarmError.
+    With `rebuild`, every image counts as missing, except those of shipped files. Raises SwarmError.
     """
     stored = await list_cluster_images(client) if builds else ()
     if any(image.is_former for image in stored):
@@ -91,11 +91,17 @@ def match_images(
             digest = read_inputs(recipe, addresses).digest
             if digest not in candidates and any(other.startswith(WHOLE_CONTEXT) for other in candidates):
                 digest = read_inputs(recipe, addresses, whole_context=True).digest
-        has_outside_inputs = bool(recipe.images or build.named_contexts) or isinstance(build.context, str)
-        is_forced = build.always_builds or (rebuild and has_outside_inputs)
+        is_forced = build.always_builds or (rebuild and not _only_copies_files(recipe))
         reference = "" if is_forced else candidates.get(digest, "")
         statuses[name] = ImageStatus(recipe, bases[name], digest, reference, is_forced)
     return statuses
+
+
+def _only_copies_files(recipe: Recipe) -> bool:
+    """Whether the digest covers all inputs. Building such an image again could only change its times."""
+    build = recipe.build
+    has_other_sources = recipe.images or build.named_contexts or isinstance(build.context, str)
+    return build.ignored is not None and not has_other_sources
 
 
 def _bases(recipe: Recipe, builds: Sequence[ImageBuild], cluster_images: Mapping[str, str]) -> dict[str, str]:
@@ -230,7 +236,8 @@ def _errors_located(build: ImageBuild) -> Iterator[None]:
     try:
         yield
     except SwarmError as error:
-        raise type(error)(f"{prefix}: {error.message}", remedy=error.remedy) from error
+        error.message = f"{prefix}: {error.message}"
+        raise
     except OSError as error:
         if not isinstance(error.filename, str | Path):
             raise

@@ -14,7 +14,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 
 NODE_ONLY = (
-    "cli.client.build",
     "cli.client.ssh_agent",
     "cli.client.terminal",
     "cli.commands.containers.stats",
