@@ -49,10 +49,6 @@ def confined(request: pb.BuildRequest, node_memory_bytes: int) -> pb.BuildReques
             "a build through the cluster's API cannot use the node's host network",
             remedy="Build without the host network, or run `pyswarm build` on the node itself.",
         )
-    if any(limit.name == "rtprio" and (limit.soft or limit.hard) for limit in request.ulimits):
-        raise PermissionDenied(
-            "a build through the cluster's API cannot use real-time priority", remedy="Remove the ulimit rtprio."
-        )
     limits, result = request.limits, pb.BuildRequest()
     result.CopyFrom(request)
     result.limits.CopyFrom(  # without `swap_bytes`, a memory limit disables swap

@@ -47,10 +47,8 @@ def test_a_client_can_only_lower_the_limits(requested: int, node: int, limit: in
     assert result.tuning == types.Tuning(cpu_shares=64)
 
 
-@pytest.mark.parametrize(
-    "fields", [{"network": "host"}, {"allows_host_network": True}, {"ulimits": [types.Ulimit(name="rtprio", hard=9)]}]
-)
-def test_a_relayed_build_gets_neither_the_host_network_nor_real_time(fields: dict[str, Any]) -> None:
+@pytest.mark.parametrize("fields", [{"network": "host"}, {"allows_host_network": True}])
+def test_a_relayed_build_cannot_use_the_host_network(fields: dict[str, Any]) -> None:
     with pytest.raises(PermissionDenied, match="cannot use"):
         confined(pb.BuildRequest(**fields), 0)
 
