@@ -14,6 +14,8 @@ EXAMPLES: Mapping[str, str] = {
     "backup": "pyswarm backup --key-file backup.key cluster-backup",
     "restore": "pyswarm restore --key-file backup.key cluster-backup",
     "leave": "pyswarm leave",
+    "up": "pyswarm up --name review-12",
+    "down": "pyswarm down --name review-12 --volumes --rmi local",
     "metrics": "pyswarm metrics --listen 127.0.0.1:9324",
     "node demote": "pyswarm node demote m3",
     "node inspect": "pyswarm node inspect self",

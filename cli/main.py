@@ -35,6 +35,8 @@ _CLUSTER: Mapping[str, Lazy] = {
 
 _ALL: Mapping[str, Lazy] = {
     **_CLUSTER,
+    "up": Lazy(f"{_COMMANDS}.projects.up:up", "Build and deploy the Compose project in this folder"),
+    "down": Lazy(f"{_COMMANDS}.projects.down:down", "Remove the services and networks of a Compose project"),
     "run": Lazy(f"{_COMMANDS}.containers.run:run_container", "Run a container on this node, with or without a cluster"),
     "node": Lazy(f"{_COMMANDS}.node:node", "Manage the cluster's nodes"),
     "service": Lazy(f"{_COMMANDS}.services.service:service", "Manage services"),
@@ -111,7 +113,7 @@ _SHORTCUTS: Mapping[str, Lazy] = {
 
 _ALTERNATIVES: Mapping[str, str] = {
     "buildx": "`pyswarm build` has the options of `docker buildx build`.",
-    "compose": "Deploy the file as a stack: `pyswarm stack deploy -c compose.yaml NAME`.",
+    "compose": "`pyswarm up` and `pyswarm down` deploy and remove a Compose project.",
 }
 """Hints for Docker commands that pyswarm does not have."""
 

@@ -4,7 +4,7 @@ import asyncio
 import sys
 from collections.abc import Collection, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
@@ -16,17 +16,20 @@ from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
 
+T = TypeVar("T")
+
 
 class _InterruptedWhileWaiting(Exception):
     """The command was interrupted while it was only waiting for the result."""
 
 
-def run_and_follow(command: Coroutine[Any, Any, None], *, status_command: str) -> None:
+def run_and_follow(command: Coroutine[Any, Any, T], *, status_command: str, advice: str = "") -> T:
     """Run the command. If it is interrupted while waiting, say that the work continues and suggest `status_command`."""
     try:
-        run(command)
+        return run(command)
     except _InterruptedWhileWaiting:
-        click.echo(f"Operation continuing in background.\nUse `{status_command}` to check progress.", err=True)
+        text = f"Operation continuing in background.\nUse `{status_command}` to check progress. {advice}"
+        click.echo(text.rstrip(), err=True)
         raise click.exceptions.Exit(EXIT_FAILURE) from None
 
 

@@ -12,7 +12,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, evaluate
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.progress.reporter import Reporter
-from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
@@ -153,21 +153,21 @@ async def observe(client: ControlClient, goals: Sequence[Goal], stack: str) -> d
     else:
         rows = [row for goal in goals for row in await _service_or_none(client, goal.service_id)]
     ids = [row.service.id for row in rows]
-    task_list = await client.tasks(service_ids=ids) if ids else None
-    services = {row.service.id: row for row in rows}
+    observations = observations_of(rows, await client.tasks(service_ids=ids)) if ids else {}
+    return {goal.service_id: observations.get(goal.service_id, Observation(None)) for goal in goals}
+
+
+def observations_of(rows: Sequence[ServiceRow], task_list: TaskList) -> dict[str, Observation]:
+    """Return the state of each service, by service id."""
     tasks: dict[str, list[Task]] = {}
-    for task in task_list.tasks if task_list else ():
+    for task in task_list.tasks:
         tasks.setdefault(task.service_id, []).append(task)
-    hostnames = (
-        {node.id: node.description.hostname or node.id for node in task_list.nodes.values()} if task_list else {}
-    )
-    nodes = task_list.nodes.values() if task_list else ()
+    nodes = task_list.nodes.values()
+    hostnames = {node.id: node.description.hostname or node.id for node in nodes}
     lost = frozenset(node.id for node in nodes if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED))
     return {
-        goal.service_id: Observation(row.service, row.desired, tuple(tasks.get(goal.service_id, ())), hostnames, lost)
-        if (row := services.get(goal.service_id)) is not None
-        else Observation(None)
-        for goal in goals
+        row.service.id: Observation(row.service, row.desired, tuple(tasks.get(row.service.id, ())), hostnames, lost)
+        for row in rows
     }
 
 

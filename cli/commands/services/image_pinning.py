@@ -6,7 +6,7 @@ The rules are in `common/clients/image_pinning.py`, which the engine uses too.
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 import click
 
@@ -21,6 +21,14 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import runtime_pb2
+
+
+class Echo(Protocol):
+    def __call__(self, message: str, *, is_warning: bool) -> None: ...
+
+
+def _echo(message: str, *, is_warning: bool) -> None:
+    echo_stderr(f"Warning: {message}" if is_warning else message)
 
 
 def resolve_image_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -38,6 +46,7 @@ async def pin_stack_images(
     when: str,
     dry_run: bool = False,
     logins: Mapping[str, Login] | None = None,
+    echo: Echo = _echo,
 ) -> tuple[ServiceSpec, ...]:
     """Like `pin_images`, for a stack whose current services are `rows`.
 
@@ -51,7 +60,15 @@ async def pin_stack_images(
     is_mixed = len({node.description.platform for node in nodes}) > 1
     can_add = is_mixed and any(node.description.features for node in nodes)
     return await pin_images(
-        settings, client, specs, deployed=deployed, when=when, dry_run=dry_run, adds_platforms=can_add, logins=logins
+        settings,
+        client,
+        specs,
+        deployed=deployed,
+        when=when,
+        dry_run=dry_run,
+        adds_platforms=can_add,
+        logins=logins,
+        echo=echo,
     )
 
 
@@ -65,6 +82,7 @@ async def pin_images(
     dry_run: bool = False,
     adds_platforms: bool = True,
     logins: Mapping[str, Login] | None = None,
+    echo: Echo = _echo,
 ) -> tuple[ServiceSpec, ...]:
     """Call `ImagePinner.pin` and print its messages. Raises InvalidReference."""
 
@@ -80,6 +98,8 @@ async def pin_images(
         logins={name: to_message(login, runtime_pb2.RegistryLogin) for name, login in (logins or {}).items()},
     )
     result = await pinner.pin(specs, deployed=deployed, when=when, dry_run=dry_run, adds_platforms=adds_platforms)
-    for message in (*result.notes, *(f"Warning: {warning}" for warning in result.warnings)):
-        echo_stderr(message)
+    for note in result.notes:
+        echo(note, is_warning=False)
+    for warning in result.warnings:
+        echo(warning, is_warning=True)
     return result.specs

@@ -1,6 +1,6 @@
 """`--with-registry-auth`: find the user's logins for the images of services, to be stored with them."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.registry_logins import find_callers_login
@@ -17,16 +17,33 @@ async def logins_to_send(settings: Settings, client: ControlClient, specs: Seque
 
     Raises InvalidReference, and SwarmError if the manager cannot be asked.
     """
-    registries = sorted({parse_reference(image).registry for spec in specs for image in images_of(spec.task_template)})
-    logins = {registry: login for registry in registries if (login := await _find(settings, registry)) != ANONYMOUS}
+    images = [image for spec in specs for image in images_of(spec.task_template)]
+    logins = await _find_all(settings, images)
     if not logins:
-        names = ", ".join(registries)
+        names = ", ".join(_registries(images))
         command = "pyswarm login" if settings.context is None else "docker login"
         echo_warnings([f"--with-registry-auth found no login for {names}: run `{command}` first if it needs one"])
-    elif not await StoredLogins(client.channel).can_store():
+    return await _if_storable(client, logins)
+
+
+async def available_logins(settings: Settings, client: ControlClient, images: Iterable[str]) -> dict[str, Login]:
+    """Like `logins_to_send`, for a command that sends logins unasked: having none is no cause for a warning."""
+    return await _if_storable(client, await _find_all(settings, images))
+
+
+async def _find_all(settings: Settings, images: Iterable[str]) -> dict[str, Login]:
+    return {name: login for name in _registries(images) if (login := await _find(settings, name)) != ANONYMOUS}
+
+
+async def _if_storable(client: ControlClient, logins: dict[str, Login]) -> dict[str, Login]:
+    if logins and not await StoredLogins(client.channel).can_store():
         echo_warnings([LOGIN_NOT_STORED])
         return {}
     return logins
+
+
+def _registries(images: Iterable[str]) -> list[str]:
+    return sorted({parse_reference(image).registry for image in images})
 
 
 async def _find(settings: Settings, registry: str) -> Login:

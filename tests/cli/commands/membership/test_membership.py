@@ -403,7 +403,7 @@ def test_help_does_not_import_command_dependencies() -> None:
 
 
 def test_a_missing_docker_command_suggests_an_alternative(pyswarm: Any) -> None:
-    assert "`pyswarm stack deploy -c compose.yaml NAME`" in pyswarm.fails("compose", "up")
+    assert "`pyswarm up`" in pyswarm.fails("compose", "up")
 
 
 @pytest.mark.parametrize("words", [("restart", "web"), ("rename", "web", "site"), ("port", "web")])

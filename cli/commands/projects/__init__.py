@@ -1,0 +1,1 @@
+"""`pyswarm up` and `pyswarm down`. The steps that they run are in `cli/projects`."""

@@ -1,0 +1,180 @@
+"""`pyswarm down`: remove a Compose project's services and networks, and on request its data and images."""
+
+from collections.abc import Iterator, Sequence
+
+import click
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.run import run
+from pyswarm.cli.client.stack_volumes import StackVolume, list_stack_volumes, remove_stack_volumes
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.projects.options import discard_writes_option, project_options, yes_option
+from pyswarm.cli.commands.projects.written_files import confirm_discarding, describe_loss, describe_writes
+from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.commands.stacks.compose_files import echo_changes
+from pyswarm.cli.commands.task_waits import wait_until_stopped
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.projects.external_volumes import without_external
+from pyswarm.cli.projects.loading import ProjectOptions, load_project
+from pyswarm.cli.projects.takeover import PROJECT_LABEL
+from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.printable import escape_line
+from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import ServiceSpec, mounts_of
+
+
+class _Removal(Struct, frozen=True, kw_only=True):
+    """`project` is None if only a name was given. `is_named` is true if the user gave the name."""
+
+    stack: str
+    project: Project | None
+    is_named: bool
+    volumes: bool
+    images: bool
+    discard_writes: bool
+    dry_run: bool
+
+
+@click.command(cls=Command, help="Remove the services and networks of a Compose project. Its data stays unless asked.")
+@project_options
+@click.option("-v", "--volumes", is_flag=True, help="Also delete the project's volumes and their data")
+@click.option(
+    "--rmi",
+    type=click.Choice(["local", "all"]),
+    is_flag=False,
+    flag_value="local",
+    help="Also remove the project's built images and shipped files; both values mean the same",
+)
+@click.option(
+    "--remove-orphans", is_flag=True, help="No effect: services that the file no longer defines are always removed"
+)
+@click.option("--dry-run", is_flag=True, help="Show what would be removed, and change nothing")
+@yes_option
+@discard_writes_option
+@pass_settings
+def down(
+    settings: Settings,
+    project_options: ProjectOptions,
+    volumes: bool,
+    rmi: str | None,
+    remove_orphans: bool,  # noqa: ARG001 - accepted because Compose's users type it
+    dry_run: bool,
+    yes: bool,
+    discard_writes: bool,
+) -> None:
+    # As in Compose, a name alone selects the whole stack, whatever files the current folder has.
+    is_name_only = bool(project_options.name) and project_options == ProjectOptions(name=project_options.name)
+    project = None if is_name_only else load_project(project_options)
+    removal = _Removal(
+        stack=project_options.name if project is None else project.name,
+        project=project,
+        is_named=bool(project_options.name),
+        volumes=volumes,
+        images=rmi is not None,
+        discard_writes=discard_writes or yes or volumes,
+        dry_run=dry_run,
+    )
+    if writes := run(_down(settings, removal)):
+        confirm_discarding(writes)
+        run(_down(settings, replace(removal, discard_writes=True)))
+
+
+async def _down(settings: Settings, removal: _Removal) -> list[str]:
+    """Remove the stack; or change nothing, and return the written files that the user must first agree to discard."""
+    stack, project = removal.stack, removal.project
+    async with connect(settings) as client:
+        rows = await client.services(stack=stack)
+        inactive = {stack_service_name(stack, key) for key in project.inactive_services} if project else set()
+        remaining = [row for row in rows if row.spec.name in inactive]
+        removed = [row for row in rows if row.spec.name not in inactive]
+        if project is not None and not removal.is_named:
+            _check_own(project, removed)
+        volumes = await list_stack_volumes(client, stack)
+        spared = {mount.source for row in remaining for mount in mounts_of(row.spec.task_template)}
+        spared |= {source for row in removed for source in _external_volumes(row.spec)}
+        volumes = [v for v in (without_external(project, volumes) if project else volumes) if v.name not in spared]
+        writes = [] if removal.discard_writes else await describe_writes(client, [row.service for row in removed])
+        if removal.dry_run:
+            _echo_plan(removal, removed, volumes)
+            echo_warnings([describe_loss(writes)] if writes else [])
+            return []
+        if writes:
+            return writes
+        await _remove_services(client, stack, removed, is_all=not remaining)
+        for row in remaining:
+            click.echo(f"Service {row.spec.name} is kept: its profile is not active")
+        if removal.images:
+            from pyswarm.cli.client.remote_build import remove_stack_images
+
+            for image in await remove_stack_images(client, stack):
+                click.echo(f"Removing image {image}")
+        if removal.volumes:
+            await _remove_volumes(client, stack, volumes)
+        elif volumes:
+            click.echo("Data is kept, and the next `pyswarm up` uses it again:")
+            for volume in volumes:
+                click.echo(f"  {_describe(volume)}")
+            click.echo("To delete it, run this command again with --volumes.")
+    return []
+
+
+def _external_volumes(spec: ServiceSpec) -> Iterator[str]:
+    """Yield the volumes that a deployed service has not declared, for a `down` without the project's files."""
+    for mount in mounts_of(spec.task_template):
+        is_declared = mount.volume is not None and STACK_LABEL in mount.volume.labels
+        if not is_declared and not mount.source.startswith(f"{spec.name}-"):  # that is one of its image's VOLUMEs
+            yield mount.source
+
+
+def _check_own(project: Project, rows: Sequence[ServiceRow]) -> None:
+    """A folder's name alone must not remove a stack that happens to have the same name."""
+    if rows and all(row.spec.labels.get(PROJECT_LABEL) != project.default_name for row in rows):
+        raise FailedPrecondition(
+            f"stack {project.name} was not deployed from this project by `pyswarm up`",
+            remedy=f"Nothing was changed. Look at it with `pyswarm stack services {project.name}`. "
+            f"If it is the right one, add `--name {project.name}`.",
+        )
+
+
+def _echo_plan(removal: _Removal, removed: Sequence[ServiceRow], volumes: Sequence[StackVolume]) -> None:
+    lines = [f"remove  service {row.spec.name}" for row in removed]
+    lines += [f"{'delete' if removal.volumes else 'keep  '}  {_describe(volume)}" for volume in volumes]
+    lines += ["remove  the project's images"] if removal.images else []
+    click.echo("\n  ".join((f"Plan for stack {removal.stack}:", *lines)) if lines else "Nothing would be removed.")
+
+
+async def _remove_services(client: ControlClient, stack: str, rows: Sequence[ServiceRow], *, is_all: bool) -> None:
+    """Wait until the tasks have stopped. Networks, secrets and configs go with the stack's last service."""
+    tasks = (await client.tasks(service_ids=[row.service.id for row in rows])).tasks if rows else ()
+    if is_all:
+        try:
+            echo_changes(await client.remove_stack(stack))
+        except NotFound:
+            # Not an error: a teardown script need not know whether the stack exists.
+            echo_stderr(f"Stack {stack} has no services.")
+    else:
+        for row in rows:
+            await client.remove_service(row.service.id)
+            click.echo(f"Removing service {row.spec.name}")
+    await wait_until_stopped(client, [task.id for task in tasks], notify=echo_stderr)
+
+
+async def _remove_volumes(client: ControlClient, stack: str, volumes: Sequence[StackVolume]) -> None:
+    problems = []
+    for result in await remove_stack_volumes(client, stack, volumes) if volumes else ():
+        if result.error:
+            problems.append(f"failed to delete {_describe(result.volume)}: {result.error}")
+        else:
+            click.echo(f"Deleted {_describe(result.volume)}")
+        echo_warnings([result.note] if result.note else [])
+    if problems:
+        raise FailedPrecondition("\n".join(problems), remedy="Run the command again when the cause is fixed.")
+
+
+def _describe(volume: StackVolume) -> str:
+    return escape_line(f"volume {volume.name} on {volume.node_name}{', which is down' if volume.is_node_lost else ''}")

@@ -1,0 +1,65 @@
+"""What `up` shows when a service fails: its last output, and the state of all services."""
+
+import asyncio
+from typing import Final
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.commands.projects.planning import DeployedStack
+from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.progress.convergence import Goal
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.log_deduplication import chunks_of
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.v1.logs_pb2 import LogOptions
+
+LINES_MAX: Final = 20
+_LINE_CHARACTERS_MAX: Final = 500
+_LOG_TIMEOUT_SECONDS: Final = 5.0
+
+
+async def echo_last_output(client: ControlClient, goal: Goal) -> None:
+    """Print the end of the log of the task that best shows the failure. Call it before the task is removed."""
+    try:
+        async with asyncio.timeout(_LOG_TIMEOUT_SECONDS):
+            tasks = (await client.tasks(service_ids=[goal.service_id])).tasks
+            started = [
+                task for task in tasks if task.state >= TaskState.STARTING and task.state is not TaskState.REJECTED
+            ]
+            if not started:
+                return
+            task = max(started, key=lambda task: _relevance(task, goal))
+            stream = client.logs(service_ids=[], task_ids=[task.id], options=LogOptions(tail=LINES_MAX))
+            chunks = [chunk async for message in stream for chunk in chunks_of(message)]
+    except (SwarmError, TimeoutError) as error:
+        reason = error.message if isinstance(error, SwarmError) else "its node did not respond"
+        echo_warnings([f"failed to read the output of {goal.name}: {reason}"])
+        return
+    output = b"".join(chunk.data for chunk in sorted(chunks, key=lambda chunk: chunk.timestamp))
+    lines = output.decode(errors="replace").splitlines()[-LINES_MAX:]
+    echo_stderr(f"Last output of {goal.name}:" if lines else f"Service {goal.name} has printed nothing.")
+    for line in lines:
+        echo_stderr(f"  | {escape_line(line[:_LINE_CHARACTERS_MAX])}")
+
+
+def _relevance(task: Task, goal: Goal) -> tuple[bool, bool, int, float]:
+    """Prefer a task that has failed since the deploy, and otherwise the newest."""
+    is_new = task.id not in goal.previously_ended_ids
+    return is_new, task.state in (TaskState.FAILED, TaskState.COMPLETE), task.spec_version, task.created_at
+
+
+def service_states_text(stack: DeployedStack, *, failed: str) -> str:
+    lines = []
+    for row in sorted(stack.rows, key=lambda row: row.spec.name):
+        state, hold = stack.states[row.spec.name], row.service.hold
+        if row.spec.name == failed:
+            text = "has failed" if state.has_stopped else f"is failing ({row.running}/{row.desired} running)"
+        elif hold is not None and hold.why:
+            text = f"has not started ({hold.why})"
+        elif state.is_settled and not row.running and (row.desired or row.completed):
+            text = "has completed"
+        else:
+            text = f"has {row.running}/{row.desired} running"
+        lines.append(escape_line(f"  {row.spec.name} {text}"))
+    return "\n".join(lines)

@@ -1,0 +1,74 @@
+"""The options that `up` and `down` share, and their questions to the user."""
+
+import functools
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from pyswarm.cli.command_classes import all_of
+from pyswarm.cli.projects.loading import ProjectOptions
+from pyswarm.common.printable import escape_message
+from pyswarm.proto.errors import FailedPrecondition
+
+_PROJECT_OPTIONS = all_of(
+    click.option(
+        "-f",
+        "--file",
+        "files",
+        multiple=True,
+        metavar="FILE",
+        help="Compose file (default: compose.yaml and its override)",
+    ),
+    click.option(
+        "-p",
+        "--project-name",
+        "--name",
+        "name",
+        default="",
+        metavar="NAME",
+        help="Name of the stack (default: the project's); another name gives a separate copy",
+    ),
+    click.option(
+        "--project-directory",
+        "directory",
+        default="",
+        metavar="DIR",
+        help="Directory in which relative paths start (default: that of the first Compose file)",
+    ),
+    click.option(
+        "--env-file", "env_files", multiple=True, metavar="FILE", help="Read variables from a file instead of .env"
+    ),
+    click.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile"),
+)
+
+discard_writes_option = click.option(
+    "--discard-writes", is_flag=True, help="Discard files that programs wrote into shipped folders, without asking"
+)
+remove_orphans_option = click.option(
+    "--remove-orphans", is_flag=True, help="Remove services that the Compose file no longer defines"
+)
+yes_option = click.option("-y", "--yes", is_flag=True, help="Answer yes to all questions")
+
+
+def project_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that select a project, and pass them to the command as `project_options`."""
+
+    @functools.wraps(command)
+    def with_project(*args: Any, **options: Any) -> Any:
+        values = {name: options.pop(name) for name in ("files", "name", "directory", "env_files", "profiles")}
+        return command(*args, project_options=ProjectOptions(**values), **options)
+
+    return _PROJECT_OPTIONS(with_project)
+
+
+def confirm(risk: str, question: str, *, remedy: str) -> bool:
+    """Ask a yes-or-no question. Without a terminal, raise FailedPrecondition with a `remedy` that names the flags.
+
+    Call it outside the event loop, so that Ctrl-C can interrupt it.
+    """
+    if not (sys.stdin.isatty() and sys.stderr.isatty()):
+        raise FailedPrecondition(risk, remedy=f"Nothing was changed. {remedy}")
+    click.echo(escape_message(risk[0].upper() + risk[1:]), err=True)
+    return click.confirm(question, err=True)

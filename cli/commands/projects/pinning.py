@@ -1,0 +1,129 @@
+"""Pin the images of a project's services by Compose's pull policies, and keep the volumes that they declare."""
+
+from collections.abc import Collection, Sequence
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.commands.services.image_pinning import pin_stack_images
+from pyswarm.cli.commands.services.registry_auth import available_logins
+from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.project.pull_policy import PullPolicy, pull_policies
+from pyswarm.cli.projects.image_volumes import add_image_volumes, with_image_volumes
+from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED, NEVER
+from pyswarm.common.values.image_reference import is_pinned_from, without_digest
+from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.logins import Login
+from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of
+from pyswarm.proto.v1 import runtime_pb2
+
+
+class ProjectImages:
+    """`rows` are the deployed services, `pull` is the value of `--pull`, and `built` names the project's own images."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        client: ControlClient,
+        project: Project,
+        rows: Sequence[ServiceRow],
+        *,
+        pull: str,
+        built: Collection[str],
+    ) -> None:
+        self._settings = settings
+        self._client = client
+        self._project = project
+        self._rows = rows
+        self._pull = pull
+        self._built = built
+        self._logins: dict[str, Login] | None = None
+        self._warnings: dict[str, None] = {}
+        self._warnings_taken = 0
+        self._notes: set[str] = set()
+
+    async def pin(
+        self, specs: Sequence[ServiceSpec], *, missing_digest: str = "", dry_run: bool = False
+    ) -> tuple[ServiceSpec, ...]:
+        """Return the specs with digests, platforms and image volumes. Images with `missing_digest` are not looked up.
+
+        With `dry_run`, an image that only this node has is not pushed to the cluster.
+        """
+
+        def is_missing(images: Sequence[str]) -> bool:
+            return bool(missing_digest) and any(image.endswith(missing_digest) for image in images)
+
+        groups: dict[str, list[ServiceSpec]] = {}
+        for spec in specs:
+            groups.setdefault(NEVER if is_missing(images_of(spec.task_template)) else self._when(spec), []).append(spec)
+        # A credential helper can be slow or ask for a password, so an unchanged project does not run it.
+        logins = await self.logins(specs) if ALWAYS in groups or self._has_new_images(specs) else {}
+        pinned: dict[str, ServiceSpec] = {}
+        for when, group in groups.items():
+            result = await pin_stack_images(
+                self._settings,
+                self._client,
+                group,
+                self._rows,
+                when=when,
+                dry_run=dry_run,
+                logins=logins,
+                echo=self._note,
+            )
+            pinned |= {spec.name: spec for spec in result}
+        runnable = [spec for spec in pinned.values() if not is_missing(container_images_of(spec.task_template))]
+        deployed = {row.spec.name: row.spec for row in self._rows}
+        messages = {registry: to_message(login, runtime_pb2.RegistryLogin) for registry, login in logins.items()}
+        with_volumes, warnings = await with_image_volumes(
+            self._client, self._project, runnable, list(deployed.values()), messages
+        )
+        self._warnings |= dict.fromkeys(warnings)
+        complete = {spec.name: spec for spec in with_volumes}
+        return tuple(
+            complete.get(spec.name) or add_image_volumes(pinned[spec.name], {}, deployed.get(spec.name))
+            for spec in specs
+        )
+
+    async def logins(self, specs: Sequence[ServiceSpec]) -> dict[str, Login]:
+        """Return the user's logins for the registries of the images that the project does not build."""
+        if self._logins is None:
+            self._logins = await available_logins(self._settings, self._client, self._pulled_images(specs))
+        return self._logins
+
+    def take_warnings(self) -> list[str]:
+        """Return the warnings that no earlier call has returned."""
+        warnings = list(self._warnings)[self._warnings_taken :]
+        self._warnings_taken = len(self._warnings)
+        return warnings
+
+    def _when(self, spec: ServiceSpec) -> str:
+        if self._pull:
+            return ALWAYS if self._pull == "always" else CHANGED
+        sidecars = {companion.name for companion in spec.task_template.companions}
+        policies = (
+            policy
+            for key, policy in pull_policies(self._project).items()
+            if key in sidecars or stack_service_name(self._project.name, key) == spec.name
+        )
+        return ALWAYS if PullPolicy.ALWAYS in policies else CHANGED
+
+    def _pulled_images(self, specs: Sequence[ServiceSpec]) -> set[str]:
+        images = (image for spec in specs for image in images_of(spec.task_template))
+        return {image for image in images if without_digest(image) not in self._built}
+
+    def _has_new_images(self, specs: Sequence[ServiceSpec]) -> bool:
+        deployed = {row.spec.name: images_of(row.spec.task_template) for row in self._rows}
+        return any(
+            not any(old == image or is_pinned_from(old, image) for old in deployed.get(spec.name, ()))
+            for spec in specs
+            for image in self._pulled_images([spec])
+        )
+
+    def _note(self, message: str, *, is_warning: bool) -> None:
+        if is_warning:
+            self._warnings[message] = None
+        elif message not in self._notes:
+            self._notes.add(message)
+            echo_stderr(message)

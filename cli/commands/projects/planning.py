@@ -1,0 +1,251 @@
+"""The first half of `pyswarm up`: read the cluster, and work out what to build and deploy. Nothing is changed here.
+
+The managers plan the same request that rollout.py later sends, so they refuse it before any image is built.
+"""
+
+import asyncio
+import dataclasses
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.requirements import unmet_needs
+from pyswarm.cli.client.stack_volumes import list_stack_volumes
+from pyswarm.cli.commands.projects.pinning import ProjectImages
+from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
+from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
+from pyswarm.cli.commands.stacks.request import StackRequest, adapt_to_cluster, deploy_of, explaining_refusals
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.progress.follow import observations_of
+from pyswarm.cli.projects.builds import SERVICE, ImageBuild
+from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
+from pyswarm.cli.projects.mounts import Upload, fetch_deployed
+from pyswarm.cli.projects.pipeline import Translation, translate_project
+from pyswarm.cli.projects.previews import with_free_ports, with_own_names
+from pyswarm.cli.projects.selection import named_services, reachable, with_dependencies, with_deployed_seeds
+from pyswarm.cli.projects.service_state import ServiceState, state_of
+from pyswarm.cli.projects.summary import BuildSummary, Summary, summarize_mounts, summarize_services
+from pyswarm.cli.projects.takeover import check_takeover, detached_data, with_project_label
+from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.specs.content_policy import ContentPolicy
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.spec import ServiceSpec, images_of, mounts_of
+
+_PLACEHOLDER_DIGEST: Final = "sha256:" + "0" * 64
+"""Stands for the digest of an image that has never been built. It is only planned, never deployed."""
+
+
+class UpOptions(Struct, frozen=True, kw_only=True):
+    """The flags of `up`. `upload_data` is None until the user has decided; `wait_seconds` is 0 without a timeout."""
+
+    services: Sequence[str]
+    no_deps: bool
+    build: bool
+    no_build: bool
+    pull: str
+    force_recreate: bool
+    remove_orphans: bool
+    take_over: bool
+    upload_data: bool | None
+    discard_writes: bool
+    dry_run: bool
+    wait: bool
+    wait_seconds: float
+    quiet: bool
+
+
+class DeployedStack(Struct, frozen=True):
+    """The stack at one moment. `states` is keyed by service name."""
+
+    rows: Sequence[ServiceRow]
+    tasks: TaskList
+    states: Mapping[str, ServiceState]
+
+    @property
+    def specs(self) -> dict[str, ServiceSpec]:
+        return {row.spec.name: row.spec for row in self.rows}
+
+
+@dataclasses.dataclass(frozen=True)
+class ProjectPlan:
+    """`deploy` is the request that the managers have planned. Its `services` are provisional if images are missing:
+    `specs` has the same services with the bare names of built images, to be pinned again after the builds.
+    """
+
+    summary: Summary
+    request: StackRequest
+    deploy: StackDeploy
+    specs: Sequence[ServiceSpec]
+    builds: Mapping[str, ImageStatus]
+    images: ProjectImages
+    deployed: DeployedStack
+    uploads: Sequence[Upload]
+
+
+async def read_stack(client: ControlClient, name: str) -> DeployedStack:
+    rows, tasks = await asyncio.gather(client.services(stack=name), client.tasks(stack=name))
+    observations, now = observations_of(rows, tasks), SYSTEM_CLOCK.now()
+    return DeployedStack(rows, tasks, {row.spec.name: state_of(observations[row.service.id], now=now) for row in rows})
+
+
+async def plan_project(settings: Settings, client: ControlClient, project: Project, options: UpOptions) -> ProjectPlan:
+    """Raises SwarmError if the project is invalid, or if the managers would refuse it; and OSError."""
+    name = project.name
+    deployed, deployed_mounts, project = await asyncio.gather(
+        read_stack(client, name), fetch_deployed(client, name), with_own_names(client, project)
+    )
+    translation = translate_project(project, deployed_mounts, start_empty=options.upload_data is False)
+    secrets, configs = secrets_and_configs_of(translation.stack, project.files)
+    request = StackRequest(name, translation.stack, secrets, configs, "replace", is_from_manifests=False)
+    stack = await with_free_ports(client, project, await adapt_to_cluster(client, request, deployed.rows))
+
+    named = named_services(name, stack.services, options.services)
+    selected = named if options.no_deps else with_dependencies(stack.services, named)
+    specs = [with_project_label(spec, project.default_name) for spec in stack.services if spec.name in selected]
+    inactive = {stack_service_name(name, key) for key in project.inactive_services}
+    orphans = sorted(deployed.specs.keys() - {spec.name for spec in stack.services} - inactive)
+    removed = set(orphans) if options.remove_orphans else set()
+
+    uploads = _uploads_of(specs, translation) if options.upload_data is None else ()
+    builds, unbuilt = await _find_builds(client, translation, specs, uploads, deployed, options)
+    # An image that is about to be built again is planned as it runs now.
+    references = {image: f"{image}@{_PLACEHOLDER_DIGEST}" for image in unbuilt} | _deployed_images(deployed, unbuilt)
+    references |= {image: status.reference for image, status in builds.items() if status.reference}
+    images = ProjectImages(settings, client, translation.project, deployed.rows, pull=options.pull, built=references)
+    services = await images.pin(with_images(specs, references), missing_digest=_PLACEHOLDER_DIGEST, dry_run=True)
+    services = without_implied_network_on_windows(services, stack)
+    if not options.take_over:
+        check_takeover(name, project.default_name, services, list(deployed.specs.values()), removed=removed)
+
+    restarted = _restart_reasons(deployed, selected, forced=named if options.force_recreate else ())
+    # As under Compose, a changed secret or config file is simply used.
+    policy = ContentPolicy(rotated_secrets=frozenset(secret.name for secret in secrets), rotates_configs=True)
+    deploy = replace(
+        deploy_of(request, services, networks=stack.networks, rows=deployed.rows, policy=policy, prune=bool(removed)),
+        retained_services=frozenset(deployed.specs.keys() - selected - removed),
+        recreated_services=frozenset(restarted),
+        is_undoable=True,
+        amends=any(deployed.states[service].has_unfinished_update for service in selected & deployed.states.keys()),
+    )
+    # A seed is dropped once its volume exists. That alone is no reason to write, and to use up the rollback target.
+    with_seeds = replace(deploy, services=with_deployed_seeds(services, deployed.specs))
+    with explaining_refusals(request, policy):
+        planned = await client.plan_deploy(with_seeds)
+
+    summary = Summary(
+        name,
+        tuple(summarize_services(services, planned, deployed.specs, unbuilt=unbuilt, restarted=restarted)),
+        _build_summaries(translation, builds.keys() | unbuilt, unbuilt),
+        others=tuple(change for change in planned.others if change.action not in ("unchanged", "kept")),
+    )
+    warnings = [*stack.warnings, *images.take_warnings(), *planned.warnings]
+    if orphans and not removed:
+        warnings.append(f"the Compose file no longer defines {', '.join(orphans)}: `--remove-orphans` removes them")
+    detached = detached_data(services, list(deployed.specs.values()), removed=removed)
+    warnings += (f"{line}; its data stays on the node" for line in detached)
+    if summary.has_changes or options.dry_run:
+        summary, unmet = await _with_details(client, summary, translation, selected)
+        warnings += unmet
+    summary = replace(summary, warnings=tuple(warnings))
+    has_new_specs = any(service.action not in ("unchanged", "restart") for service in summary.services)
+    deploy = replace(deploy if has_new_specs else with_seeds, unchanged_since=planned.version)
+    return ProjectPlan(summary, request, deploy, specs, builds, images, deployed, uploads)
+
+
+def _uploads_of(specs: Sequence[ServiceSpec], translation: Translation) -> tuple[Upload, ...]:
+    volumes = {mount.source for spec in specs for mount in mounts_of(spec.task_template)}
+    return tuple(upload for upload in translation.mounts.uploads if upload.volume in volumes)
+
+
+async def _find_builds(
+    client: ControlClient,
+    translation: Translation,
+    specs: Sequence[ServiceSpec],
+    unconfirmed: Sequence[Upload],
+    deployed: DeployedStack,
+    options: UpOptions,
+) -> tuple[dict[str, ImageStatus], frozenset[str]]:
+    """Return the status of the images that these services need, and the names of those that must be built.
+
+    Data that the user has not yet agreed to upload is not read.
+    """
+    used = {without_digest(image) for spec in specs for image in images_of(spec.task_template)}
+    volumes = {upload.volume for upload in unconfirmed}
+    unread = {mount.seed_image for spec in specs for mount in mounts_of(spec.task_template) if mount.source in volumes}
+    file_builds = [build for build in translation.mounts.builds if build.name in used - unread]
+    rebuild = options.build or options.pull == "always"
+    statuses = await find_images(client, (*translation.builds, *file_builds), rebuild=rebuild)
+
+    def bases_of(image: str) -> list[str]:
+        return [base.removeprefix(SERVICE) for base in statuses[image].bases.values() if base.startswith(SERVICE)]
+
+    needed = reachable(used & statuses.keys(), bases_of)
+    statuses = {image: status for image, status in statuses.items() if image in needed}
+    if options.no_build:
+        statuses = _without_building(statuses, translation.builds, used, deployed)
+    return statuses, frozenset(image for image, status in statuses.items() if not status.reference) | (unread - {""})
+
+
+def _without_building(
+    statuses: Mapping[str, ImageStatus], builds: Sequence[ImageBuild], used: Collection[str], deployed: DeployedStack
+) -> dict[str, ImageStatus]:
+    """For `--no-build`: keep the deployed image wherever a Dockerfile would be built. Files are still shipped."""
+    outdated = {build.name for build in builds if build.name in statuses and not statuses[build.name].reference}
+    current = _deployed_images(deployed, outdated)
+    if missing := sorted(image for image in outdated - current.keys() if image in used):
+        raise FailedPrecondition(f"{', '.join(missing)} must be built first", remedy="Leave out --no-build.")
+    return {
+        image: dataclasses.replace(status, reference=current.get(image, status.reference))
+        for image, status in statuses.items()
+        if image in used
+    }
+
+
+def _deployed_images(deployed: DeployedStack, names: Collection[str]) -> dict[str, str]:
+    images = (image for row in deployed.rows for image in images_of(row.spec.task_template))
+    return {without_digest(image): image for image in images if "@" in image and without_digest(image) in names}
+
+
+def _restart_reasons(deployed: DeployedStack, selected: Collection[str], *, forced: Collection[str]) -> dict[str, str]:
+    """Return the services whose tasks are replaced even if they are unchanged. Compose also starts what has stopped."""
+    return {
+        name: "--force-recreate" if name in forced else "it has failed"
+        for name, state in deployed.states.items()
+        if name in forced or (name in selected and state.has_stopped)
+    }
+
+
+def _build_summaries(
+    translation: Translation, needed: Collection[str], unbuilt: Collection[str]
+) -> tuple[BuildSummary, ...]:
+    return tuple(
+        BuildSummary(build.name, is_needed=build.name in unbuilt, has_files=has_files)
+        for builds, has_files in ((translation.builds, False), (translation.mounts.builds, True))
+        for build in builds
+        if build.name in needed
+    )
+
+
+async def _with_details(
+    client: ControlClient, summary: Summary, translation: Translation, selected: Collection[str]
+) -> tuple[Summary, Sequence[str]]:
+    """Add the mounts, and return warnings about what no node offers. An unchanged `up` saves these calls."""
+    changed = [service.spec for service in summary.services if service.spec and service.action != "unchanged"]
+    volumes, unmet = await asyncio.gather(list_stack_volumes(client, summary.stack), unmet_needs(client, changed))
+    volume_nodes: dict[str, list[str]] = {}
+    for volume in volumes:
+        volume_nodes.setdefault(volume.name, []).append(volume.node_name)
+    keys = {item.name for s in summary.services if s.spec for item in s.spec.task_template.companions}
+    rows = [
+        row
+        for row in translation.mounts.rows
+        if row.service in keys or stack_service_name(summary.stack, row.service) in selected
+    ]
+    return replace(summary, mounts=tuple(summarize_mounts(rows, summary.services, volume_nodes))), unmet

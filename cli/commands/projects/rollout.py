@@ -1,0 +1,270 @@
+"""The second half of `pyswarm up`: build the images, deploy, wait, and undo a deploy that fails.
+
+Builds change no service, and each deploy is one atomic write, so an interrupted `up` can be run again. Each write is
+conditional on the stack's version, so that two commands at once neither merge their deploys nor undo each other's.
+"""
+
+import asyncio
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, Literal
+
+import click
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.commands.following import continues_in_background
+from pyswarm.cli.commands.projects.failure_report import echo_last_output, service_states_text
+from pyswarm.cli.commands.projects.planning import ProjectPlan, UpOptions, read_stack
+from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
+from pyswarm.cli.commands.stacks.request import explaining_refusals
+from pyswarm.cli.progress.convergence import Convergence, Goal, ServiceProgress
+from pyswarm.cli.progress.follow import follow, observe
+from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.cli.projects.images import build_images, with_images
+from pyswarm.cli.projects.selection import deferred_services
+from pyswarm.cli.projects.service_state import ServiceState, should_undo
+from pyswarm.cli.records import StackChange, StackDeploy
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, port_problem
+from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
+from pyswarm.proto.model.spec import ServiceSpec, images_of
+
+_PORT_POLL_SECONDS: Final = 0.5
+
+
+class Failure(Struct, frozen=True):
+    """Why a service did not come up."""
+
+    goal: Goal
+    reason: str
+    remedy: str = ""
+
+
+class Outcome(Struct, frozen=True):
+    """`error` is what the command fails with. The status "undone" means that the previous version serves again."""
+
+    status: Literal["planned", "unchanged", "submitted", "deployed", "undone", "failed"]
+    error: SwarmError | None = None
+    failed_service: str = ""
+
+
+class Rollout:
+    """Carries out one plan."""
+
+    def __init__(self, settings: Settings, client: ControlClient, plan: ProjectPlan, options: UpOptions) -> None:
+        self._settings = settings
+        self._client = client
+        self._plan = plan
+        self._options = options
+        self._stack = plan.deploy.name
+        self._version = plan.deploy.unchanged_since
+        self._is_recorded = False
+        self._deadline: float | None = None
+
+    async def run(self) -> Outcome:
+        """Raises SwarmError if nothing was deployed, or if the connection is lost."""
+        deploy = await self._final_deploy()
+        deployed = await read_stack(self._client, self._stack)
+        if deployed.specs != self._plan.deployed.specs:
+            raise self._concurrent_change()
+        if self._options.wait_seconds:
+            self._deadline = SYSTEM_CLOCK.monotonic() + self._options.wait_seconds
+        changed = {service.name for service in self._plan.summary.services if service.action != "unchanged"}
+        stages = _stages(deploy, changed, deployed.states.keys())
+        for stage in stages:
+            changes = await self._apply(stage)
+            if stage is stages[-1] and not self._options.wait:
+                return Outcome("submitted")
+            with continues_in_background():
+                if (outcome := await self._verify(changes, deployed.states)) is not None:
+                    return outcome
+            deployed = await read_stack(self._client, self._stack) if stage is not stages[-1] else deployed
+        await self._check_not_replaced(deploy)
+        return Outcome("deployed")
+
+    async def _final_deploy(self) -> StackDeploy:
+        """Build what is missing, and return the request with the final digests and the user's registry logins."""
+        plan, services = self._plan, self._plan.deploy.services
+        unbuilt = {name for name, status in plan.builds.items() if not status.reference}
+        # On a node, pinning may also push one of its images to the cluster, which planning has left out.
+        outdated = [
+            spec
+            for spec in plan.specs
+            if self._settings.context is None or not unbuilt.isdisjoint(images_of(spec.task_template))
+        ]
+        if outdated:
+            references = await build_images(
+                self._settings,
+                self._client,
+                plan.builds,
+                pull=self._options.pull == "always",
+                progress="quiet" if self._options.quiet else "auto",
+            )
+            pinned = await plan.images.pin(with_images(outdated, references))
+            by_name = {spec.name: spec for spec in without_implied_network_on_windows(pinned, plan.request.parsed)}
+            services = [by_name.get(spec.name, spec) for spec in services]
+            echo_warnings(plan.images.take_warnings())
+        return replace(plan.deploy, services=services, logins=await plan.images.logins(services))
+
+    async def _apply(self, deploy: StackDeploy) -> Sequence[StackChange]:
+        deploy = replace(deploy, unchanged_since=self._version, amends=deploy.amends or self._is_recorded)
+        try:
+            with explaining_refusals(self._plan.request, deploy.policy):
+                result = await self._client.deploy_stack(deploy)
+        except OutOfSequence as error:
+            raise self._concurrent_change() from error
+        self._version = max(self._version, result.version)
+        self._is_recorded |= result.is_recorded
+        echo_warnings(warning for warning in result.warnings if warning not in self._plan.summary.warnings)
+        return result.changes
+
+    async def _verify(self, changes: Sequence[StackChange], states: Mapping[str, ServiceState]) -> Outcome | None:
+        """Wait for the services, and return None if all are up. `states` are from before the changes."""
+        undoing: list[Goal] = []
+        others: list[Goal] = []
+        for change in changes:
+            state, is_changed = states.get(change.name), change.action != "unchanged"
+            if (
+                change.kind != "service"
+                or change.action == "removed"
+                or (state and state.is_settled and not is_changed)
+            ):
+                continue
+            undoes = should_undo(state, is_changed=is_changed, is_recorded=self._is_recorded)
+            goals = undoing if undoes and self._plan.deployed.rows else others
+            goals.append(state.goal if state else Goal(change.id, change.name))
+        # A service that was already broken must not end the wait for those that may need undoing.
+        for goals in (undoing, others):
+            if goals and (failure := await self._wait(goals, deadline=self._deadline)) is not None:
+                await echo_last_output(self._client, failure.goal)
+                if goals is undoing:
+                    return await self._undo(failure)
+                return await self._failed(failure, "The services stay as they are now:")
+        return None
+
+    async def _wait(self, goals: Sequence[Goal], *, deadline: float | None) -> Failure | None:
+        reporter = _RecordingReporter(is_quiet=self._options.quiet)
+        try:
+            async with asyncio.timeout(None if deadline is None else deadline - SYSTEM_CLOCK.monotonic()):
+                # The only warning about a converged service is that it does not serve its ports.
+                while await follow(self._client, goals, reporter, stack=self._stack):
+                    if (failure := await self._wait_for_ports(goals, deadline)) is not None:
+                        return failure
+        except TimeoutError:
+            progress = reporter.first(Convergence.WORKING)
+            reason = f"it was not up within {self._options.wait_seconds:g} s"
+            goal = next((goal for goal in goals if progress and goal.name == progress.name), goals[0])
+            return Failure(goal, reason, "If it only needs more time, raise --wait-timeout.")
+        except FailedPrecondition:
+            if (progress := reporter.first(Convergence.FAILED)) is None:
+                raise
+            return Failure(next(goal for goal in goals if goal.name == progress.name), progress.note, progress.remedy)
+        return None
+
+    async def _wait_for_ports(self, goals: Sequence[Goal], deadline: float | None) -> Failure | None:
+        """Give programs that start slowly time to open their ports."""
+        # Ending just before the deadline gives the more precise reason.
+        give_up_at = SYSTEM_CLOCK.monotonic() + PORT_WAIT_SECONDS if deadline is None else deadline - 1.0
+        reported = set[str]()
+        while True:
+            observations = await observe(self._client, goals, self._stack)
+            problems = [
+                (goal, problem)
+                for goal in goals
+                if (service := observations[goal.service_id].service) is not None
+                and (problem := port_problem(service, observations[goal.service_id].tasks))
+            ]
+            if not problems:
+                return None
+            goal, problem = problems[0]
+            if SYSTEM_CLOCK.monotonic() >= give_up_at:
+                return Failure(goal, problem.cause, f"{problem.remedy} `--wait-timeout SECONDS` waits longer.")
+            if goal.name not in reported and not self._options.quiet:
+                click.echo(escape_line(f"{goal.name}: waiting for its port: {problem.cause}"))
+            reported.add(goal.name)
+            await asyncio.sleep(_PORT_POLL_SECONDS)
+
+    async def _undo(self, failure: Failure) -> Outcome:
+        states = (await read_stack(self._client, self._stack)).states
+        echo_stderr(f"Service {failure.goal.name} failed. Restoring the previous version of stack {self._stack}.")
+        try:
+            changes = await self._client.rollback_stack(self._stack, undo=True, unchanged_since=self._version)
+        except OutOfSequence:
+            return await self._failed(failure, "Another command has deployed the stack since, so nothing was undone:")
+        except SwarmError as error:
+            return await self._failed(failure, f"The previous version was not restored ({error.message}):")
+        goals = [
+            states[change.name].goal if change.name in states else Goal(change.id, change.name)
+            for change in changes
+            if change.kind == "service" and change.action in ("created", "updated")
+        ]
+        if goals and (second := await self._wait(goals, deadline=None)) is not None:
+            state = f"The previous version was restored, but {second.goal.name} fails in it too ({second.reason}):"
+            return await self._failed(failure, state)
+        state = f"All services of stack {self._stack} run their previous version. Their data was not changed back."
+        return Outcome("undone", _error(failure, state), failure.goal.name)
+
+    async def _failed(self, failure: Failure, heading: str) -> Outcome:
+        stack = await read_stack(self._client, self._stack)
+        state = f"{heading}\n{service_states_text(stack, failed=failure.goal.name)}"
+        return Outcome("failed", _error(failure, state), failure.goal.name)
+
+    async def _check_not_replaced(self, deploy: StackDeploy) -> None:
+        """Make sure that the services which have come up are this command's."""
+        try:
+            await self._client.plan_deploy(
+                replace(deploy, unchanged_since=self._version, recreated_services=frozenset(), logins={})
+            )
+        except OutOfSequence as error:
+            raise FailedPrecondition(
+                f"another command has deployed stack {self._stack} since, so this version may no longer run",
+                remedy="`pyswarm up --dry-run` compares the stack with your files.",
+            ) from error
+
+    def _concurrent_change(self) -> FailedPrecondition:
+        return FailedPrecondition(
+            f"another command has changed stack {self._stack} since the plan was made, so the plan was not applied",
+            remedy="Run the command again for a new plan. Finished builds are not repeated.",
+        )
+
+
+def _stages(deploy: StackDeploy, changed: Collection[str], existing: Collection[str]) -> list[StackDeploy]:
+    """Split a deploy so that changed one-time steps complete before the services that wait for them are updated."""
+    deferred = deferred_services(deploy.services, pending=changed)
+    if not any(name in changed and name in existing for name in deferred):
+        return [deploy]
+    first: list[ServiceSpec] = [spec for spec in deploy.services if spec.name not in deferred]
+    return [
+        replace(
+            deploy,
+            services=first,
+            retained_services=deploy.retained_services | deferred,
+            recreated_services=deploy.recreated_services - deferred,
+        ),
+        replace(deploy, recreated_services=deploy.recreated_services & deferred),
+    ]
+
+
+def _error(failure: Failure, state: str) -> FailedPrecondition:
+    remedy = "\n".join(filter(None, (state, failure.remedy)))
+    return FailedPrecondition(f"service {failure.goal.name} failed: {failure.reason}", remedy=remedy)
+
+
+class _RecordingReporter(Reporter):
+    """Remembers the last progress, which says which service has failed."""
+
+    def __init__(self, *, is_quiet: bool) -> None:
+        super().__init__(sys.stdout, is_quiet=is_quiet)
+        self._progresses: Sequence[ServiceProgress] = ()
+
+    def show(self, progresses: Sequence[ServiceProgress]) -> None:
+        self._progresses = progresses
+        super().show(progresses)
+
+    def first(self, outcome: Convergence) -> ServiceProgress | None:
+        return next((progress for progress in self._progresses if progress.outcome is outcome), None)

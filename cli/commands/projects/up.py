@@ -1,0 +1,234 @@
+"""`pyswarm up`: show the plan for a Compose project (planning.py), ask what is risky, and carry it out (rollout.py)."""
+
+import json
+import sys
+from collections.abc import Sequence
+from contextlib import nullcontext, redirect_stdout
+from typing import Any
+
+import click
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.following import run_and_follow
+from pyswarm.cli.commands.projects.options import (
+    confirm,
+    discard_writes_option,
+    project_options,
+    remove_orphans_option,
+    yes_option,
+)
+from pyswarm.cli.commands.projects.planning import DeployedStack, ProjectPlan, UpOptions, plan_project, read_stack
+from pyswarm.cli.commands.projects.written_files import confirm_discarding, describe_loss, describe_writes
+from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.projects.loading import ProjectOptions, load_project
+from pyswarm.cli.projects.mounts import Upload
+from pyswarm.cli.projects.summary import Summary
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.services.ports import route_url
+from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
+from pyswarm.cli.view.services.project_plan import summary_json, summary_text
+from pyswarm.common.printable import escape_line
+from pyswarm.common.values.human import size
+from pyswarm.proto.errors import SwarmError
+
+
+class _Questions(Struct, frozen=True):
+    """What the user must decide before the plan is carried out."""
+
+    summary: Summary
+    uploads: Sequence[Upload]
+    writes: Sequence[str]
+
+
+class _Result(Struct, frozen=True):
+    """`status` is planned, unchanged, or that of the rollout's `Outcome`."""
+
+    summary: Summary
+    status: str
+    endpoints: Sequence[Endpoint] = ()
+    error: SwarmError | None = None
+    failed_service: str = ""
+
+
+@click.command(
+    cls=Command,
+    help="Build and deploy the Compose project in this folder, and wait until it serves. "
+    "If a service fails, all services return to their previous version.",
+)
+@project_options
+@click.option("--build", is_flag=True, help="Build images even if their files are unchanged, for newer base images")
+@click.option("--no-build", is_flag=True, help="Keep the deployed images even if their files have changed")
+@click.option(
+    "--pull",
+    type=click.Choice(["always", "missing", "never"]),
+    help="`always` looks tags up again; otherwise a deployed service keeps its digest (default: its pull_policy)",
+)
+@click.option("--force-recreate", is_flag=True, help="Replace tasks even if their service is unchanged")
+@click.option("--no-deps", is_flag=True, help="Do not deploy the services that the named ones depend on")
+@remove_orphans_option
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing")
+@yes_option
+@click.option("--upload-data", is_flag=True, help="Copy local data directories into their new volumes, without asking")
+@click.option("--empty-data", is_flag=True, help="Start new volumes empty instead of copying local data directories")
+@discard_writes_option
+@click.option("--take-over", is_flag=True, help="Replace another project's services even if that detaches their data")
+@click.option(
+    "-d", "--detach", is_flag=True, help="No effect: `up` never follows logs, and exits once the services are up"
+)
+@click.option(
+    "--wait/--no-wait", default=True, help="Wait until the services are up, and undo a failed deploy (default)"
+)
+@click.option("--wait-timeout", type=click.FloatRange(min=0), default=0, metavar="SECONDS", help="Fail after this time")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
+@click.option("--format", "format_", type=click.Choice(["json"]), help="Print the plan and the result as JSON")
+@click.argument("services", metavar="[SERVICE...]", nargs=-1)
+@pass_settings
+def up(
+    settings: Settings,
+    project_options: ProjectOptions,
+    format_: str | None,
+    yes: bool,
+    upload_data: bool,
+    empty_data: bool,
+    discard_writes: bool,
+    pull: str | None,
+    detach: bool,  # noqa: ARG001 - accepted because Compose's users type it
+    wait_timeout: float,
+    **flags: Any,
+) -> None:
+    if upload_data and empty_data:
+        raise click.UsageError("--upload-data and --empty-data cannot be combined")
+    if flags["build"] and flags["no_build"]:
+        raise click.UsageError("--build and --no-build cannot be combined")
+    options = UpOptions(
+        upload_data=False if empty_data else upload_data or yes or None,
+        discard_writes=discard_writes or yes,
+        pull=pull or "",
+        wait_seconds=wait_timeout,
+        **flags,
+    )
+    project = load_project(replace(project_options, services=tuple(options.services)))
+    with redirect_stdout(sys.stderr) if format_ else nullcontext():
+        result = _ask_and_run(settings, project, options)
+    if format_:
+        click.echo(json.dumps(_result_json(result), ensure_ascii=False))
+    if result.error is not None:
+        raise result.error
+
+
+def _ask_and_run(settings: Settings, project: Project, options: UpOptions) -> _Result:
+    """Questions are asked between two runs of the event loop. The plan is then made again, with the answers."""
+    shown: Summary | None = None
+    while True:
+        result = run_and_follow(
+            _up(settings, project, options, shown),
+            status_command=f"pyswarm stack ps {project.name}",
+            advice="Run the same command again to finish, or to undo the deploy if it has failed.",
+        )
+        if isinstance(result, _Result):
+            return result
+        shown = result.summary
+        if result.uploads:
+            options = replace(options, upload_data=_confirm_uploads(result.uploads))
+        if result.writes:
+            confirm_discarding(result.writes)
+            options = replace(options, discard_writes=True)
+
+
+async def _up(settings: Settings, project: Project, options: UpOptions, shown: Summary | None) -> _Result | _Questions:
+    async with connect(settings) as client:
+        plan = await plan_project(settings, client, project, options)
+        summary, deployed = plan.summary, plan.deployed
+        echo_warnings(warning for warning in summary.warnings if shown is None or warning not in shown.warnings)
+        if shown is None or summary_text(shown) != summary_text(summary):
+            click.echo(summary_text(summary))
+        replaced = {service.name for service in summary.services if service.replaces_tasks}
+        services = [row.service for row in deployed.rows if row.spec.name in replaced]
+        writes = [] if options.discard_writes else await describe_writes(client, services)
+        if options.dry_run:
+            risks = ([_describe_uploads(plan.uploads)] if plan.uploads else []) + (
+                [describe_loss(writes)] if writes else []
+            )
+            echo_warnings(risks)
+            return _Result(replace(summary, warnings=(*summary.warnings, *risks)), "planned")
+        if plan.uploads or writes:
+            return _Questions(summary, plan.uploads, writes)
+        if not summary.has_changes and all(deployed.states[service.name].is_settled for service in summary.services):
+            return _Result(summary, "unchanged", await _echo_addresses(settings, client, plan, deployed))
+
+        from pyswarm.cli.commands.projects.rollout import Rollout
+
+        outcome = await Rollout(settings, client, plan, options).run()
+        if outcome.error is not None:
+            return _Result(summary, outcome.status, (), outcome.error, outcome.failed_service)
+        click.echo(f"Stack {summary.stack} is up." if options.wait else f"Stack {summary.stack} is being deployed.")
+        deployed = await read_stack(client, summary.stack)
+        return _Result(summary, outcome.status, await _echo_addresses(settings, client, plan, deployed, options.wait))
+
+
+def _confirm_uploads(uploads: Sequence[Upload]) -> bool:
+    return confirm(
+        _describe_uploads(uploads),
+        "Upload it? Otherwise the volumes start empty",
+        remedy="Add --empty-data to start with empty volumes, or --upload-data to copy the data.",
+    )
+
+
+def _describe_uploads(uploads: Sequence[Upload]) -> str:
+    lines = (
+        f"{upload.source} ({upload.file_count:,} file{'s' * (upload.file_count != 1)}, {size(upload.size_bytes)}) "
+        f"to the volume {upload.volume}"
+        for upload in uploads
+    )
+    return "\n".join(("local data would be uploaded to the cluster:", *lines))
+
+
+async def _echo_addresses(
+    settings: Settings, client: ControlClient, plan: ProjectPlan, deployed: DeployedStack, waits: bool = True
+) -> list[Endpoint]:
+    """Print and return the URLs of the deployed services' ports and routes."""
+    names = {spec.name for spec in plan.specs}
+    services = [row.service for row in deployed.rows if row.spec.name in names]
+    has_ports = any(service.ports for service in services)
+    endpoints = list(endpoints_of(services, deployed.tasks, await _cluster_host(settings, client) if has_ports else ""))
+    routes = [
+        Endpoint(service.spec.name, route_url(route), route.target_port)
+        for service in services
+        for route in service.spec.endpoint_spec.routes
+    ]
+    for endpoint in endpoints if waits else (*endpoints, *routes):
+        click.echo(escape_line(str(endpoint)))
+    if routes and waits:
+        from pyswarm.cli.commands.routes.deployed import echo_routes
+
+        await echo_routes(client, {route.service for route in routes}, quiet=False)
+    return [*endpoints, *routes]
+
+
+async def _cluster_host(settings: Settings, client: ControlClient) -> str:
+    """Return the host through which the user reaches the cluster. Nodes may advertise only private addresses."""
+    if settings.host:
+        from pyswarm.cli.contexts.addresses import parse_address
+
+        return parse_address(settings.host).host
+    if settings.context is not None:
+        from pyswarm.cli.contexts.store import load_context
+
+        context = load_context(settings.context)
+        return context.via.host if context.via is not None else context.addresses[0].host
+    return (await client.node("self")).status.addr
+
+
+def _result_json(result: _Result) -> dict[str, Any]:
+    endpoints = [
+        {"service": item.service, "url": item.url, "target_port": item.target_port, "command": item.command}
+        for item in result.endpoints
+    ]
+    document = {**summary_json(result.summary), "status": result.status, "endpoints": endpoints}
+    if result.error is not None:
+        document |= {"failed_service": result.failed_service, "error": result.error.message}
+    return document

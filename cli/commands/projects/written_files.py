@@ -1,0 +1,43 @@
+"""Ask before `up` or `down` discards what programs have written into shipped folders."""
+
+import asyncio
+from collections.abc import Sequence
+
+import click
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.commands.projects.options import confirm
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.spec import mounts_of
+
+_PATHS_SHOWN_MAX = 5
+
+
+async def describe_writes(client: ControlClient, services: Sequence[Service]) -> list[str]:
+    """Return a line for each task of these services that has written files, or whose node cannot tell."""
+    writers = [service for service in services if any(m.writable for m in mounts_of(service.spec.task_template))]
+    if not writers:
+        return []
+    from pyswarm.cli.client.written_files import written_files
+
+    lines = []
+    for tasks in await asyncio.gather(*(written_files(client, service.id) for service in writers)):
+        for task in tasks:
+            paths = task.paths[:_PATHS_SHOWN_MAX]
+            if task.error:
+                lines.append(f"{task.task_name} may have written files: {task.error}")
+            elif task.count:
+                more = f" and {task.count - len(paths)} more" if task.count > len(paths) else ""
+                lines.append(f"{task.task_name} wrote {', '.join(paths)}{more}")
+    return lines
+
+
+def describe_loss(writes: Sequence[str]) -> str:
+    return "\n".join(("files that programs wrote into shipped folders would be discarded:", *writes))
+
+
+def confirm_discarding(writes: Sequence[str]) -> None:
+    """Raises FailedPrecondition without a terminal, and ends the command if the user declines."""
+    keep = "To keep them, copy them first: `pyswarm service cp TASK:PATH .`."
+    if not confirm(describe_loss(writes), "Discard them?", remedy=f"{keep} To discard them, add --discard-writes."):
+        raise click.ClickException(f"nothing was changed\n{keep}")

@@ -1,0 +1,74 @@
+"""Decide which services one `up` deploys, in which order, and what it keeps of their deployed specs (pure)."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.cli.compose.reader import did_you_mean
+from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.errors import NotFound
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.states import StartCondition
+
+
+def named_services(stack: str, specs: Sequence[ServiceSpec], keys: Sequence[str]) -> frozenset[str]:
+    """Return the full names of the services that the user named; all if none. A sidecar stands for its service.
+
+    Raises NotFound.
+    """
+    owners = {companion.name: spec.name for spec in specs for companion in spec.task_template.companions}
+    names = frozenset(spec.name for spec in specs)
+    selected = set()
+    for key in keys:
+        name = stack_service_name(stack, key)
+        if name not in names and key not in owners:
+            guess = did_you_mean(key, [other.removeprefix(f"{stack}_") for other in names])
+            raise NotFound(f"no such service: {key}", remedy=guess or "Check its name, and its profile if it has one.")
+        selected.add(name if name in names else owners[key])
+    return frozenset(selected) or names
+
+
+def with_dependencies(specs: Sequence[ServiceSpec], names: Collection[str]) -> frozenset[str]:
+    dependencies = {spec.name: [dependency.service for dependency in spec.depends_on] for spec in specs}
+    return reachable(names, lambda name: dependencies.get(name, ()))
+
+
+def deferred_services(specs: Sequence[ServiceSpec], *, pending: Collection[str]) -> frozenset[str]:
+    """Return the services that must not be deployed before a `pending` one-time step, such as a migration, completes.
+
+    The managers apply `depends_on` only to a service's first start, so `up` orders updates itself.
+    """
+    dependents: dict[str, list[str]] = {}
+    waiting = []
+    for spec in specs:
+        for dependency in spec.depends_on:
+            dependents.setdefault(dependency.service, []).append(spec.name)
+            if dependency.condition is StartCondition.COMPLETED and dependency.service in pending:
+                waiting.append(spec.name)
+    return reachable(waiting, lambda name: dependents.get(name, ()))
+
+
+def with_deployed_seeds(specs: Sequence[ServiceSpec], deployed: Mapping[str, ServiceSpec]) -> list[ServiceSpec]:
+    """Return the specs with the volume seeds that the same services have now."""
+
+    def with_seeds(spec: ServiceSpec) -> ServiceSpec:
+        mounts = mounts_of(deployed[spec.name].task_template) if spec.name in deployed else ()
+        seeds = {mount.source: mount.seed_image for mount in mounts if mount.seed_image}
+
+        def seeded(container: ContainerSpec) -> ContainerSpec:
+            mounts = (replace(m, seed_image=m.seed_image or seeds.get(m.source, "")) for m in container.mounts)
+            return replace(container, mounts=tuple(mounts))
+
+        return replace(spec, task_template=map_containers(spec.task_template, seeded)) if seeds else spec
+
+    return list(map(with_seeds, specs))
+
+
+def reachable(start: Iterable[str], neighbours: Callable[[str], Iterable[str]]) -> frozenset[str]:
+    """Return the transitive closure of `start`."""
+    visited, stack = set[str](), list(start)
+    while stack:
+        if (name := stack.pop()) not in visited:
+            visited.add(name)
+            stack += neighbours(name)
+    return frozenset(visited)

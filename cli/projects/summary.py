@@ -1,0 +1,138 @@
+"""Combine the managers' plan of a deploy with the builds that are still to come (pure)."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from pyswarm.cli.projects.mounts import MountRow
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of, mounts_of
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.v1 import control_pb2 as pb
+
+Action = Literal["create", "update", "restart", "remove", "unchanged"]
+
+_ACTIONS: Final[Mapping[str, Action]] = {"created": "create", "updated": "update", "removed": "remove"}
+_FIELD_NAMES: Final = {
+    "env": "environment",
+    "args": "command",
+    "command": "entrypoint",
+    "dir": "working directory",
+    "companions": "sidecars",
+    "mode": "replicas",
+}
+_WRAPPERS: Final = ("task_template", "container_spec", "endpoint_spec")
+
+
+class ServiceSummary(Struct, frozen=True):
+    """`spec` is None for a service that is removed. `nodes` are where its tasks are expected to run."""
+
+    name: str
+    action: Action
+    reasons: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    spec: ServiceSpec | None = None
+    replaces_tasks: bool = False
+    """Whether running tasks may be stopped."""
+
+
+class BuildSummary(Struct, frozen=True):
+    """`has_files` is true for an image of shipped files or of a volume's first content."""
+
+    image: str
+    is_needed: bool
+    has_files: bool
+
+
+class MountSummary(Struct, frozen=True):
+    """`nodes` have the volume's data, or are expected to get it if `is_new`."""
+
+    row: MountRow
+    nodes: tuple[str, ...] = ()
+    is_new: bool = False
+
+
+class Summary(Struct, frozen=True):
+    """What `up` is about to do. `others` are the changes of networks, secrets, configs and cluster volumes."""
+
+    stack: str
+    services: tuple[ServiceSummary, ...]
+    builds: tuple[BuildSummary, ...] = ()
+    mounts: tuple[MountSummary, ...] = ()
+    others: tuple[pb.StackChange, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def has_changes(self) -> bool:
+        return bool(self.others) or any(service.action != "unchanged" for service in self.services)
+
+
+def summarize_services(
+    specs: Sequence[ServiceSpec],
+    plan: pb.StackPlan,
+    deployed: Mapping[str, ServiceSpec],
+    *,
+    unbuilt: Collection[str],
+    restarted: Mapping[str, str],
+) -> Iterator[ServiceSummary]:
+    """`unbuilt` are the names of the images that will be built. `restarted` has the reason for each forced restart."""
+    planned = {service.change.name: service for service in plan.services}
+    for spec in specs:
+        service = planned.pop(spec.name, pb.PlannedService())
+        nodes = tuple(dict.fromkeys(task.node for task in service.tasks if task.node))
+        unplaced = tuple(dict.fromkeys(f"no node fits: {task.why_not}" for task in service.tasks if task.why_not))
+        if service.change.action == "created":
+            yield ServiceSummary(spec.name, "create", unplaced, nodes, spec)
+            continue
+        reasons = dict.fromkeys(_reasons(spec, deployed.get(spec.name, spec), service.differences, unbuilt))
+        if spec.name in restarted and not reasons:
+            yield ServiceSummary(spec.name, "restart", (restarted[spec.name], *unplaced), nodes, spec, True)
+        else:
+            action = "update" if reasons else _ACTIONS.get(service.change.action, "unchanged")
+            replaces_tasks = bool(service.stopped) or "image" in reasons or "shipped files" in reasons
+            yield ServiceSummary(spec.name, action, (*reasons, *unplaced), nodes, spec, replaces_tasks)
+    yield from (ServiceSummary(name, "remove", replaces_tasks=True) for name in planned)
+
+
+def summarize_mounts(
+    rows: Sequence[MountRow], services: Sequence[ServiceSummary], volume_nodes: Mapping[str, Sequence[str]]
+) -> Iterator[MountSummary]:
+    """`volume_nodes` names the nodes of the volumes that exist."""
+    expected: dict[str, dict[str, None]] = {}
+    for service in services:
+        for mount in mounts_of(service.spec.task_template) if service.spec is not None else ():
+            if mount.type is MountType.VOLUME:
+                expected.setdefault(mount.source, {}).update(dict.fromkeys(service.nodes))
+    for row in rows:
+        if row.name in volume_nodes:
+            yield MountSummary(row, tuple(volume_nodes[row.name]))
+        else:
+            yield MountSummary(row, tuple(expected.get(row.name, ())), is_new=row.name in expected)
+
+
+def _reasons(
+    spec: ServiceSpec, old: ServiceSpec, differences: Sequence[str], unbuilt: Collection[str]
+) -> Iterator[str]:
+    """Yield a few words for each difference. `stack plan` shows the same differences in full."""
+    programs = container_images_of(spec.task_template)
+    for image in images_of(spec.task_template):
+        if without_digest(image) in unbuilt:
+            yield "image" if image in programs else "shipped files"
+    for line in differences:
+        path, _, change = line.partition(": ")
+        field = next(part for part in path.split(".") if part not in _WRAPPERS)
+        if field == "mounts" and _mount_layout(spec) == _mount_layout(old):
+            yield "shipped files" if _shipped_images(spec) != _shipped_images(old) else "mount options"
+        elif field == "env":
+            yield f"environment ({change})"
+        elif field != "force_update" and not path.endswith(".platforms"):
+            yield _FIELD_NAMES.get(field, field.removesuffix("_seconds").replace("_", " "))
+
+
+def _mount_layout(spec: ServiceSpec) -> list[tuple[str, str]]:
+    return [(mount.source.partition("@")[0], mount.target) for mount in mounts_of(spec.task_template)]
+
+
+def _shipped_images(spec: ServiceSpec) -> list[str]:
+    return [mount.source for mount in mounts_of(spec.task_template) if mount.type is MountType.IMAGE]

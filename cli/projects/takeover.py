@@ -1,0 +1,75 @@
+"""Keep `up` from hiding the data of a stack that `stack deploy` or another project has made (pure).
+
+`up` labels each service with the project's own name. Paths cannot identify a project: a laptop and a CI job differ.
+"""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.mount_claims import writes_data
+from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.spec import Mount, ServiceSpec, containers_of, mounts_of
+from pyswarm.proto.model.states import MountType
+
+PROJECT_LABEL: Final = "com.docker.compose.project"
+
+
+def with_project_label(spec: ServiceSpec, project: str) -> ServiceSpec:
+    return replace(spec, labels={**spec.labels, PROJECT_LABEL: project})
+
+
+def check_takeover(
+    stack: str, project: str, specs: Sequence[ServiceSpec], deployed: Sequence[ServiceSpec], *, removed: Collection[str]
+) -> None:
+    """Raise FailedPrecondition if the deploy detaches data from foreign services, or gives it to another program."""
+    foreign = [spec for spec in deployed if spec.labels.get(PROJECT_LABEL) != project]
+    problems = [*detached_data(specs, foreign, removed=removed), *_data_of_other_programs(specs, foreign)]
+    if not problems:
+        return
+    other = next(filter(None, (spec.labels.get(PROJECT_LABEL) for spec in foreign)), "")
+    origin = f"belongs to the project {other}" if other else "was not deployed by `pyswarm up`"
+    raise FailedPrecondition(
+        "\n".join((f"stack {stack} {origin}, and this deploy would affect its data:", *problems)),
+        remedy="Nothing was changed. Deploy beside it with `--name OTHER`, or mount the same data in the Compose file. "
+        "`--take-over` replaces the services anyway; their data stays on its nodes.",
+    )
+
+
+def detached_data(
+    specs: Sequence[ServiceSpec], deployed: Sequence[ServiceSpec], *, removed: Collection[str]
+) -> Iterator[str]:
+    """Yield a line for each volume or host path that a deployed service writes and would no longer mount."""
+    by_name = {spec.name: spec for spec in specs}
+    for old in deployed:
+        if old.name not in by_name and old.name not in removed:
+            continue
+        # A removed service may have become another one, or a sidecar.
+        successors = [by_name[old.name]] if old.name in by_name else specs
+        sources = {mount.source for spec in successors for mount in mounts_of(spec.task_template)}
+        for mount in filter(writes_data, mounts_of(old.task_template)):
+            if mount.source not in sources:
+                yield f"service {old.name} would no longer have {_describe(mount)} at {mount.target}"
+
+
+def _data_of_other_programs(specs: Sequence[ServiceSpec], foreign: Sequence[ServiceSpec]) -> Iterator[str]:
+    """Find the volumes of another project that a different image would write, such as a `db-data` of both."""
+    writers: dict[str, set[str]] = {}
+    for source, program in _writers([spec for spec in foreign if PROJECT_LABEL in spec.labels]):
+        writers.setdefault(source, set()).add(program)
+    for source, program in dict.fromkeys(_writers(specs)):
+        if source in writers and program not in writers[source]:
+            yield f"{program} would write {source}, which has the data of {', '.join(sorted(writers[source]))}"
+
+
+def _writers(specs: Sequence[ServiceSpec]) -> Iterator[tuple[str, str]]:
+    """Yield the source of each writable mount, with the repository of the image that writes it."""
+    for container in (container for spec in specs for container in containers_of(spec.task_template)):
+        program = parse_reference(container.image).repository.removeprefix("library/")
+        yield from ((mount.source, program) for mount in container.mounts if writes_data(mount))
+
+
+def _describe(mount: Mount) -> str:
+    return f"the {'host path' if mount.type is MountType.BIND else 'volume'} {mount.source}"

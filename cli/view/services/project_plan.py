@@ -1,0 +1,83 @@
+"""Render the plan of `pyswarm up` as text and as JSON (pure)."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from pyswarm.cli.projects.mounts import MountKind
+from pyswarm.cli.projects.summary import MountSummary, ServiceSummary, Summary
+from pyswarm.common.printable import escape_line
+
+_VERBS: Final = {"created": "create", "updated": "update", "removed": "remove", "converted": "convert", "kept": "keep"}
+_ITEMS_SHOWN_MAX: Final = 5
+
+
+def summary_text(summary: Summary) -> str:
+    if not summary.has_changes:
+        return f"Stack {summary.stack} is unchanged."
+    lines = [f"Plan for stack {summary.stack}:"]
+    lines += _columns(list(_change_rows(summary)))
+    if summary.mounts:
+        lines += ["Mounts:", *_columns([_mount_row(mount) for mount in summary.mounts])]
+    return "\n".join(map(escape_line, lines))
+
+
+def summary_json(summary: Summary) -> dict[str, Any]:
+    return {
+        "stack": summary.stack,
+        "services": msgspec.to_builtins(summary.services),
+        "builds": msgspec.to_builtins(summary.builds),
+        "mounts": [
+            {**msgspec.to_builtins(mount.row), "nodes": mount.nodes, "is_new": mount.is_new} for mount in summary.mounts
+        ],
+        "others": [
+            {"kind": change.kind, "name": change.name, "action": _VERBS[change.action]} for change in summary.others
+        ],
+        "warnings": summary.warnings,
+    }
+
+
+def _change_rows(summary: Summary) -> Iterator[tuple[str, ...]]:
+    for build in summary.builds:
+        if build.is_needed and not build.has_files:
+            yield "build", f"image {build.image}", ""
+    for change in summary.others:
+        yield _VERBS[change.action], f"{change.kind} {change.name}", ""
+    for service in summary.services:
+        yield service.action, f"service {service.name}", _details(service)
+
+
+def _details(service: ServiceSummary) -> str:
+    companions = service.spec.task_template.companions if service.spec is not None else ()
+    parts = [_first_few(service.reasons)] if service.reasons else []
+    if service.action == "create" and service.nodes:
+        parts.append(f"on {_first_few(service.nodes)}")
+    if companions:
+        parts.append(f"with the sidecar{'s' * (len(companions) > 1)} {', '.join(item.name for item in companions)}")
+    return "; ".join(parts)
+
+
+def _mount_row(mount: MountSummary) -> tuple[str, ...]:
+    row = mount.row
+    place = f" on {_first_few(mount.nodes)}" if mount.nodes else ""
+    volume = f"{'new ' if mount.is_new else ''}volume {row.name}{place}"
+    meaning = {
+        MountKind.FILES: "shipped",
+        MountKind.DATA: f"data in {volume}",
+        MountKind.VOLUME: volume,
+        MountKind.HOST: "host path of the node",
+        MountKind.TEMPORARY: "temporary",
+    }[row.kind]
+    mapping = f"{row.source}:{row.target}" if row.source else row.target
+    return row.service, mapping, f"{meaning} ({row.reason})" if row.reason else meaning
+
+
+def _first_few(items: Sequence[str]) -> str:
+    text = ", ".join(items[:_ITEMS_SHOWN_MAX])
+    return text if len(items) <= _ITEMS_SHOWN_MAX else f"{text} and {len(items) - _ITEMS_SHOWN_MAX} more"
+
+
+def _columns(rows: Sequence[Sequence[str]]) -> list[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return [f"  {'  '.join(map(str.ljust, row, widths))}".rstrip() for row in rows]
