@@ -2,9 +2,10 @@
 
 Everything is derived from stored state, so a new leader sees what the old one saw. A slot is *touched* when it needs a
 new task or has one, and *taken* when it has one. The new task of a taken slot is *broken* when it failed within the
-monitor time of its start, or did not run before the progress deadline; *settled* when the update may go on to the next
-slot; and *proven* when it ran for the whole monitor time. Only a slot's tasks of this update count (swarm-pitfalls.md,
-31). A slot that was given up, or has completed and is not restarted, does not block the update.
+monitor time of its start, exited beside the task that it should replace, or did not run before the progress deadline;
+*settled* when the update may go on to the next slot; and *proven* when it ran for the whole monitor time. Only a slot's
+tasks of this update count (swarm-pitfalls.md, 31). A slot that was given up, or has completed and is not restarted,
+does not block the update.
 
 A task that its node failed to start is not broken: its slot stays unsettled until a retry runs, or until the update as
 a whole has made no progress for the progress deadline. A global task that waits for its node to recover has *lapsed*:
@@ -68,6 +69,8 @@ def progress_of(
     stalled = {} if retries else _stalled_slots(service, taken, config, now)
     taken = [slot for slot in taken if slot.key not in waiting]
     broken = [task for key, task in stalled.items() if key in waiting]
+    if not retries:
+        broken += [slot.newest for slot in dirty if _has_completed_beside_old_task(service, slot)]
     recheck_times: list[float] = []
     retried: list[Task] = []
     settled = proven = idle = lapsed = 0
@@ -137,6 +140,13 @@ def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float)
         elif task.is_live and is_overdue(service, task, config, now):
             return task
     return None
+
+
+def _has_completed_beside_old_task(service: Service, slot: Slot) -> bool:
+    """Whether a start-first update's new task exited with 0 and never took over. Its slot would be taken endlessly."""
+    task, started_at = slot.newest, service.update_status.started_at
+    is_of_update = task.spec_version == service.spec_version and 0 < started_at <= task.created_at
+    return is_of_update and task.state is TaskState.COMPLETE and slot.is_running
 
 
 def _waits_for_node_recovery(task: Task) -> bool:

@@ -284,6 +284,8 @@ def _on_failure(
 
 
 def _cause(service: Service, task: Task, config: UpdateConfig, now: float) -> str:
+    if task.state is TaskState.COMPLETE:
+        return "it exited with status 0 before it could replace the running task"
     problem = lost_port_problem(service, task) if task.is_live else None
     message = problem.cause if problem else task.status.err or task.status.message
     if is_overdue(service, task, config, now):
