@@ -17,7 +17,7 @@ from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import TaskStatus, WrittenFiles
 from pyswarm.proto.model.reasons import ReasonCode, Why, as_wait
 from pyswarm.proto.model.spec import TaskSpec
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import RestartCondition, TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.checks import Checks
 from pyswarm.worker.agent.healthcheck.watch import HealthWatch
@@ -291,6 +291,7 @@ class TaskController:
         self._container.observe_response(prepared.containers[self.task_id])
         if self._companions is not None:
             self._companions.take_prepared(prepared)
+        if self._companions is not None or self._stays_down_after_success:
             self._record.record_boot(boot_identity())
             self._has_rebooted = False
         if self._record.state < TaskState.READY:
@@ -442,7 +443,15 @@ class TaskController:
         container = self._container.latest
         assert container is not None, "an ended task has a container"
         await self._context.network.unpublish(self.task_id)
+        if self._has_rebooted and self._stays_down_after_success and container.exit_code == 0 and not container.error:
+            was_requested = True  # most likely by the SIGTERM of a shutdown that stopped the agent first
         await self._record_end(*final_status(container, was_requested=was_requested))
+
+    @property
+    def _stays_down_after_success(self) -> bool:
+        """Whether this is a service's task that is replaced however it ends, except with exit status 0."""
+        is_job = bool(self._record.accepted.task.job_iteration)
+        return self.spec.restart_policy.condition is RestartCondition.ON_FAILURE and not is_job
 
     async def _fail(self, reason: str, node_condition: str) -> None:
         """Stop the task's containers and mark it FAILED, or REJECTED if it never ran."""

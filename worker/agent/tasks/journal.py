@@ -46,7 +46,7 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     is_shut: bool = False
     """The task runs but failed its readiness check: it gets no connections, even after a restart of the agent."""
     boot: str = ""
-    """For a task with companions: identifies the boot of the machine in which the task was prepared."""
+    """For a task with companions or on-failure restarts: identifies the boot in which the task was prepared."""
 
 
 class _Line(Struct, frozen=True, omit_defaults=True):
