@@ -57,7 +57,7 @@ class ProjectFolder:
     def _absolute(self, path: str) -> str:
         if "\0" in path:
             raise InvalidArgument("a path contains a NUL character", remedy="Remove it.")
-        return os.path.normpath(self._directory / os.path.expanduser(path))  # noqa: PTH111
+        return os.path.normpath(self._directory / os.path.expanduser(path))
 
 
 def discover(
@@ -131,7 +131,7 @@ def _default_files(start: Path) -> tuple[list[str], tuple[str, ...]]:
 
 def _is_file(path: str) -> bool:
     """A pipe counts: password managers serve `.env` as one. A directory does not: it may be a virtual environment."""
-    return os.path.exists(path) and not os.path.isdir(path)  # noqa: PTH110, PTH112 (these never raise)
+    return os.path.exists(path) and not os.path.isdir(path)
 
 
 def _absolute(path: str) -> str:

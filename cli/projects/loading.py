@@ -81,7 +81,7 @@ def parse_project(project: Project) -> StackFile:
     stack = stack_of_project(project, ProjectFolder(directory, {}).read)
 
     def absolute(data: StackData) -> StackData:
-        return replace(data, file=str(directory / os.path.expanduser(data.file))) if data.file else data  # noqa: PTH111
+        return replace(data, file=str(directory / os.path.expanduser(data.file))) if data.file else data
 
     return replace(stack, secrets=tuple(map(absolute, stack.secrets)), configs=tuple(map(absolute, stack.configs)))
 

@@ -65,6 +65,7 @@ def _canonical_container(container: Table) -> Table:
     for path in _LISTS:
         container = map_at(container, path, as_list)
     container = map_at(container, "extra_hosts", _hosts_as_list)
+    container = map_at(container, "volumes.*", _with_absolute_target)
     # A null leaves the earlier value, but a null command goes back to the image's.
     nulls = {key for key, node in container.entries.items() if isinstance(node, Scalar) and node.is_null}
     return without_keys(container, nulls.difference(_COMMANDS))
@@ -72,6 +73,12 @@ def _canonical_container(container: Table) -> Table:
 
 def _build_as_table(build: Node) -> Node:
     return table_node({"context": build}, build.location) if isinstance(build, Scalar) else build
+
+
+def _with_absolute_target(mount: Node) -> Node:
+    """An anonymous volume may have a relative path, which starts at the container's root like a relative `VOLUME`."""
+    is_relative = isinstance(mount, Scalar) and mount.text[:1].isalnum() and ":" not in mount.text and not mount.gaps
+    return text_node(f"/{text_at(mount)}", mount.location) if is_relative else mount
 
 
 def _pairs_as_table(pairs: Node) -> Node:

@@ -37,10 +37,10 @@ def _with_references_checked(service: Section, services: Mapping[str, Section], 
     for key, name, location in _references(service):
         if name in services and name not in inactive:
             continue
-        if key == "depends_on" and isinstance(service.get(key), Table):
-            if not service.section(key).section(name).flag("required", default=True):
-                absent.add(name)
-                continue
+        has_options = key == "depends_on" and isinstance(service.get(key), Table)
+        if has_options and not service.section(key).section(name).flag("required", default=True):
+            absent.add(name)
+            continue
         if name not in services:
             raise failure(location, f"{service.name(key)}: no such service: {name}", did_you_mean(name, services))
         profile = services[name].texts("profiles")[0]
