@@ -26,6 +26,9 @@ SPEC_TEMPLATES: Final = "spec-templates"
 FREE_HOST_PORTS: Final = "free-host-ports"
 """The agent chooses a port for a host-mode port without a published number."""
 
+LOOPBACK_PORTS: Final = "loopback-ports"
+"""The agent serves a port with a `host_ip` only on that loopback address."""
+
 TASK_VOLUMES: Final = "task-volumes"
 """The agent supports task volumes, `fs_group`, `create_subpath`, and mounts inside an in-place directory."""
 
@@ -51,6 +54,7 @@ _fields_with_features: Final = name_finder(TaskSpec, frozenset(_FEATURE_OF))
 _VALUE_FEATURES: Final = (
     EXTENDED_PROBES,
     FREE_HOST_PORTS,
+    LOOPBACK_PORTS,
     ROUTES,
     SPEC_TEMPLATES,
     TASK_NAMES,
@@ -102,7 +106,9 @@ def predates(node: Node, feature: str) -> bool:
 def required_features(revision: Revision) -> tuple[str, ...]:
     features = template_features(revision.task_template)
     if revision.ports and any(map(is_chosen_by_node, revision.ports)):
-        return (*features, FREE_HOST_PORTS)
+        features = (*features, FREE_HOST_PORTS)
+    if revision.ports and any(port.host_ip for port in revision.ports):
+        features = (*features, LOOPBACK_PORTS)
     return features
 
 

@@ -29,6 +29,7 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     TaskSpec,
     UpdateConfig,
+    split_bound_protocol,
 )
 from pyswarm.proto.model.states import FailureAction, PublishMode
 
@@ -166,9 +167,11 @@ def _update(body: RecordingObject) -> UpdateConfig:
 
 
 def _port(body: RecordingObject) -> PortConfig:
+    protocol, host_ip = split_bound_protocol(body.text("Protocol").lower() or "tcp")
     return PortConfig(
         name=body.text("Name"),
-        protocol=body.text("Protocol").lower() or "tcp",
+        protocol=protocol,
+        host_ip=host_ip,
         target_port=body.integer("TargetPort"),
         published_port=body.integer("PublishedPort"),
         publish_mode=read_enum(body, "PublishMode", PublishMode.INGRESS),

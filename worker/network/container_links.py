@@ -16,7 +16,7 @@ from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import NONE, PortMapping
 
 Ports = Sequence[tuple[str, int, int]]
-"""(protocol, published port, target port) of each port a task publishes."""
+"""(protocol, published port, target port) of each port of a task. The protocol is `PortConfig.bound_protocol`."""
 
 PROXY_LINK: Final = "proxy0"
 

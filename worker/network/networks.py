@@ -16,6 +16,7 @@ from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, DataPath, NetworkTrouble
 from pyswarm.proto.model.objects import Listeners
+from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.dns.controller import DnsController
 from pyswarm.worker.network.connected import ManualConnections
@@ -171,7 +172,7 @@ class Networks:
         return on_bridge[0] if on_bridge else ""
 
     def mesh_ports(self) -> set[tuple[str, int]]:
-        return {(protocol, number) for protocol, number, _ in self.views.mesh.shares}
+        return {(split_bound_protocol(protocol)[0], number) for protocol, number, _ in self.views.mesh.shares}
 
     def routed_ports(self, service_id: str) -> tuple[int, ...]:
         view = self.views.networks.get(PROXY_NETWORK_ID)
@@ -343,7 +344,7 @@ class Networks:
         await self._host.set_unreachable(frozenset(path.number for path in in_mesh))
 
     def _check_not_allocated(self, ports: Ports) -> None:
-        requested = {(protocol, number) for protocol, number, _ in ports}
+        requested = {(split_bound_protocol(protocol)[0], number) for protocol, number, _ in ports}
         for sandbox in self.standalone.by_id.values() if requested else ():
             for port in sandbox.ports:
                 if (port.protocol, port.host_port) in requested:

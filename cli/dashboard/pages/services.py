@@ -117,6 +117,10 @@ def web_host(view: ClusterView) -> str:
 
 def _port_link(port: PortConfig, host: str) -> h.Node:
     text = f"{port.published_port} → {port.target_port}" + ("" if port.protocol == "tcp" else f"/{port.protocol}")
+    if port.host_ip:
+        return h.span(title="Reachable only on the nodes, and with pyswarm service port-forward")[
+            f"{port.host_ip}:{text}"
+        ]
     scheme = _WEB_SCHEMES.get(port.target_port)
     if not (scheme and host and port.protocol == "tcp" and port.publish_mode is PublishMode.INGRESS):
         return h.span[text]

@@ -178,7 +178,7 @@ def ports_json(ports: Sequence[PortConfig]) -> list[Json]:
         without_empty(
             {
                 "Name": port.name,
-                "Protocol": port.protocol,
+                "Protocol": port.bound_protocol,
                 "TargetPort": port.target_port,
                 "PublishedPort": port.published_port,
                 "PublishMode": port.publish_mode.name.lower(),

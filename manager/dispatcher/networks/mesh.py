@@ -18,7 +18,7 @@ from pyswarm.proto.model.spec import ClusterSpec, PortConfig, TaskSpec
 from pyswarm.proto.model.states import PublishMode
 
 Port = tuple[str, int]
-"""A protocol and the number that is published."""
+"""`PortConfig.bound_protocol` and the number that is published. Older agents skip a share with a loopback address."""
 
 _is_remote_host = lru_cache(maxsize=1024)(is_remote_host_address)
 
@@ -28,7 +28,9 @@ def ingress_ports(template: TaskSpec, ports: Iterable[PortConfig]) -> tuple[Port
     if any(net.network_id in (HOST, NONE) for net in template.networks):
         return ()
     published = {
-        (p.protocol, p.published_port) for p in ports if p.published_port and p.publish_mode is PublishMode.INGRESS
+        (p.bound_protocol, p.published_port)
+        for p in ports
+        if p.published_port and p.publish_mode is PublishMode.INGRESS
     }
     return tuple(sorted(published))
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.proto.errors import AlreadyExists, ResourceExhausted
+from pyswarm.proto.model.spec import PortConfig, split_bound_protocol
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.network_request import published_ports
@@ -24,7 +25,7 @@ async def choose_host_ports(accepted: AcceptedTask, context: TaskContext) -> tup
     candidates = _candidates(accepted.task.id)
     while True:
         taken = _ports_in_use(context)
-        chosen = [await _next_free(port.protocol, port.target_port, candidates, taken, context) for port in ports]
+        chosen = [await _next_free(port, candidates, taken, context) for port in ports]
         # Another task may have chosen while this one was probing.
         if _ports_in_use(context).isdisjoint(chosen):
             return tuple(number for _, number in chosen)
@@ -39,17 +40,19 @@ def _candidates(task_id: str) -> Iterator[int]:
 def _ports_in_use(context: TaskContext) -> set[tuple[str, int]]:
     live = (task for task in context.journal.load() if not task.status.state.is_terminal)
     task_ports = (port for task in live for port in published_ports(task))
-    return {(protocol, number) for protocol, number, _ in task_ports}.union(context.network.mesh_ports())
+    numbers = {(split_bound_protocol(protocol)[0], number) for protocol, number, _ in task_ports}
+    return numbers.union(context.network.mesh_ports())
 
 
 async def _next_free(
-    protocol: str, target_port: int, candidates: Iterator[int], taken: set[tuple[str, int]], context: TaskContext
+    port: PortConfig, candidates: Iterator[int], taken: set[tuple[str, int]], context: TaskContext
 ) -> tuple[str, int]:
+    protocol, target_port = port.protocol, port.target_port
     for number in candidates:
         if (protocol, number) in taken:
             continue
         try:
-            await context.network.check([(protocol, number, target_port)])
+            await context.network.check([(port.bound_protocol, number, target_port)])
         except AlreadyExists:
             continue  # in use by a process or a standalone container
         return protocol, number

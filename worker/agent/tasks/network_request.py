@@ -43,7 +43,7 @@ def published_ports(accepted: AcceptedTask, mode: PublishMode | None = None) -> 
         return []
     ports = with_host_ports(accepted.ports, accepted.status.host_ports)
     selected = (port for port in ports if port.published_port and mode in (None, port.publish_mode))
-    return [(port.protocol, port.published_port, port.target_port) for port in selected]
+    return [(port.bound_protocol, port.published_port, port.target_port) for port in selected]
 
 
 def is_load_balanced(accepted: AcceptedTask) -> bool:

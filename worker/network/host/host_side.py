@@ -162,8 +162,9 @@ class HostSide:
     def check(self, ports: Ports) -> None:
         """Raise AlreadyExists if a host process uses one of the ports that are not open yet."""
         for protocol, number, _ in ports:
-            if not self._rules.open_ports.targets(Port(IPV4, protocol, number)):
-                listeners.probe(protocol, number)
+            port = Port(IPV4, protocol, number)
+            if not self._rules.open_ports.targets(port):
+                listeners.probe(port.unbound.protocol, number, port.loopback_address)
 
     def open(self, task_id: str, desired: PortTargets) -> None:
         """Set a task's open ports to exactly these."""

@@ -35,13 +35,14 @@ def _ports(protocol: str) -> Iterator[int]:
                     break  # listening sockets come first, and a million others may follow
 
 
-def probe(protocol: str, port: int) -> None:
-    """Raise AlreadyExists when a process of this machine listens on the port."""
+def probe(protocol: str, port: int, address: str = "") -> None:
+    """Raise AlreadyExists when a process of this machine listens on the port, at `address` if one is given."""
     kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
     with socket.socket(socket.AF_INET, kind) as sock:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        # With this option, a UDP socket would not notice a daemon that has set it too, such as a local resolver.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol == "tcp" or not address)
         try:
-            sock.bind(("0.0.0.0", port))
+            sock.bind((address or "0.0.0.0", port))
         except OSError as error:
             raise AlreadyExists(
                 f"port {port}/{protocol} is in use on this node: {error.strerror}",

@@ -41,6 +41,9 @@ IPV6 = Family("ip6", "ipv6_addr", "ip6 daddr != { ::1, fe80::/10 } fib daddr typ
 
 FAMILIES = (IPV4, IPV6)
 
+FROM_OTHER_LOOPBACK = "ip saddr & 240.0.63.255 == 240.0.0.0"
+"""Matches the source that the mesh gives to a client of a loopback port: a path address without a target node."""
+
 
 def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = "") -> str:
     """Return the chains of the node's table. They masquerade, and jump to the published ports' DNAT chain, `deal`.
@@ -51,6 +54,7 @@ def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = 
     """
     ip, is_ipv4 = family.nft_name, family == IPV4
     bridge_subnets = f"{{ {', '.join(map(str, collapse_addresses(subnets)))} }}" if is_ipv4 else SUBNET6
+    loopback_ports = _LOOPBACK_PORTS if is_ipv4 else dict.fromkeys(_LOOPBACK_PORTS, "")
     return f"""\
 {_LOOPBACK if is_ipv4 else ""}\
   chain forward {{
@@ -60,11 +64,13 @@ def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = 
   chain prerouting {{
     type nat hook prerouting priority dstnat; policy accept;
 {_dns_redirect_rule(resolver, subnets) if resolver and is_ipv4 else ""}\
+{loopback_ports["prerouting"]}\
     {family.local_address_match} goto deal
     iifname "{MESH}" goto deal
   }}
   chain output {{
     type nat hook output priority -100; policy accept;
+{loopback_ports["output"]}\
     {family.local_address_match} goto deal
   }}
   chain postrouting {{
@@ -72,9 +78,20 @@ def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = 
     {ip} saddr {bridge_subnets} oifname != "{BRIDGE}" masquerade
     oifname "{BRIDGE}" ct status dnat fib saddr type local masquerade
     oifname "{BRIDGE}" {ip} saddr {bridge_subnets} ct status dnat masquerade
+{loopback_ports["postrouting"]}\
   }}
 """
 
+
+_LOOPBACK_PORTS = {
+    "output": "    ip daddr . meta l4proto . th dport vmap @loopback_ports\n",
+    "prerouting": f'    iifname "{MESH}" {FROM_OTHER_LOOPBACK} meta l4proto . th dport vmap @loopback_from_mesh\n',
+    "postrouting": f'    oifname "{BRIDGE}" {FROM_OTHER_LOOPBACK} ct status dnat masquerade\n',
+}
+"""The rules for ports on a loopback address, by chain. Only the node's own processes pass the output hook, whereas a
+neighbour can send a packet to 127.0.0.1 too. The source tells the other nodes' processes from a client that an entry
+node forwards because it still believes the port to be public.
+"""
 
 _LOOPBACK = f"""\
   chain loopback {{

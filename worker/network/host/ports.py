@@ -2,32 +2,55 @@
 
 A port with one task is an element of one map, so a range of thousands needs no chain. A port with several has a
 round-robin chain. The cost of a change is proportional to its ports' local tasks. The mesh handles other nodes' tasks.
+
+A port on a loopback address always has a chain, and is in maps of its own, which packets from the network never reach.
 """
 
 from collections.abc import Callable, Collection
 from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
+from pyswarm.common.values.ports import is_loopback_ipv4
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.worker.network.container_links import Ports
 from pyswarm.worker.network.host.ipam import SUBNET6, address6_of
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4, TABLE, Family
 from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
 from pyswarm.worker.network.kernel.scripts import Table, elements
+from pyswarm.worker.network.mesh.path_addresses import ends_of
 
 PROTOCOLS = ("tcp", "udp", "sctp")
 
+_FROM_MESH = "loopback_from_mesh"
+_LOOPBACK_MAPS = f"""\
+  map loopback_ports {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
+  map {_FROM_MESH} {{ type inet_proto . inet_service : verdict; }}
+"""
+
 
 class Port(NamedTuple):
-    """A published port, for one version of IP."""
+    """A published port, for one version of IP. `protocol` is `PortConfig.bound_protocol`, so it may have an address."""
 
     family: Family
     protocol: str
     number: int
 
     @property
+    def loopback_address(self) -> str:
+        """Empty for a port on all addresses."""
+        return self.protocol.partition("@")[2]
+
+    @property
+    def unbound(self) -> "Port":
+        """The same port on all addresses."""
+        return self._replace(protocol=self.protocol.partition("@")[0]) if "@" in self.protocol else self
+
+    @property
     def key(self) -> str:
         """Its key in the nftables maps."""
+        if "@" in self.protocol:
+            return f"{self.loopback_address} . {self.unbound.key}"
         return f"{self.protocol} . {self.number}"
 
 
@@ -49,10 +72,15 @@ class Target(NamedTuple):
 PortTargets = frozenset[tuple[Port, Target]]
 
 
+def is_valid_protocol(bound_protocol: str) -> bool:
+    protocol, address = split_bound_protocol(bound_protocol)
+    return protocol in PROTOCOLS and (not address or is_loopback_ipv4(address))
+
+
 def check_ports(ports: Ports) -> None:
     """Raise InvalidArgument for an invalid port: protocols and numbers are inserted into scripts unescaped."""
     for protocol, published, target in ports:
-        if protocol not in PROTOCOLS or not (0 <= published <= 0xFFFF and 0 <= target <= 0xFFFF):
+        if not is_valid_protocol(protocol) or not (0 <= published <= 0xFFFF and 0 <= target <= 0xFFFF):
             raise InvalidArgument(
                 f"invalid port {published}:{target}/{protocol}",
                 remedy="Use port numbers up to 65535, and tcp, udp or sctp.",
@@ -65,6 +93,7 @@ def opened(ports: Ports, address: str, *, has_ipv6: bool) -> PortTargets:
         (Port(family, protocol, published), Target(address if family == IPV4 else address6_of(address), target))
         for family in (FAMILIES if has_ipv6 else (IPV4,))
         for protocol, published, target in ports
+        if family == IPV4 or protocol in PROTOCOLS
     )
 
 
@@ -94,9 +123,19 @@ class OpenPorts:
 
     def __init__(self) -> None:
         self._targets: dict[Port, frozenset[Target]] = {}
+        self._on_loopback: dict[Port, frozenset[Port]] = {}
+        """The open loopback ports by `Port.unbound`. There are several while an update changes the address."""
 
     def targets(self, port: Port) -> frozenset[Target]:
         return self._targets.get(port, frozenset())
+
+    def targets_at(self, port: Port, address: str) -> frozenset[Target]:
+        """Return the targets of a flow to `address` and an unbound `port`. The mesh's flows have other addresses."""
+        bound = self._on_loopback.get(port, ())
+        is_from_mesh = bool(bound) and ends_of(address) is not None
+        return self.targets(port).union(
+            *(self.targets(p) for p in bound if is_from_mesh or p.loopback_address == address)
+        )
 
     def counts(self) -> dict[Port, int]:
         """Return how many tasks each port has."""
@@ -109,25 +148,44 @@ class OpenPorts:
             self._targets[port] = self.targets(port) - {target}
         for port, target in added:
             self._targets[port] = self.targets(port) | {target}
-        lines = []
+        unlinked, linked = self._update_loopback_ports([port for port in old_targets if port.loopback_address])
+        lines = [unlinked]
         for port, previous in old_targets.items():
             table = table_of(port.family)
-            if len(previous) > 1 and len(self._targets[port]) > 1:
+            if _has_chain(port, previous) and _has_chain(port, self._targets[port]):
                 # Reuse the chain, so that no packet finds it empty.
                 lines += [f"flush chain {table} {_chain(port)}\n", _round_robin_rule(table, port, self._targets[port])]
             else:
                 lines += [_close(table, port, previous), _open(table, port, self._targets[port])]
             if not self._targets[port]:
                 del self._targets[port]
-        return "".join(lines)
+        return "".join([*lines, linked])
+
+    def _update_loopback_ports(self, changed: Collection[Port]) -> tuple[str, str]:
+        """Return the deletions from the map `loopback_from_mesh`, and the additions, which need the ports' chains."""
+        before = {port.unbound: min(self._on_loopback.get(port.unbound, ()), default=None) for port in changed}
+        for port in changed:
+            others = self._on_loopback.pop(port.unbound, frozenset()) - {port}
+            if ports := others | {port} if self._targets[port] else others:
+                self._on_loopback[port.unbound] = ports
+        deleted, added = [], []
+        for unbound, old in before.items():
+            new = min(self._on_loopback.get(unbound, ()), default=None)
+            deleted += [unbound.key] if old not in (None, new) else []
+            added += [_mesh_element(new)] if new is not None and new != old else []
+        table = table_of(IPV4)
+        return elements("delete", table, _FROM_MESH, deleted), elements("add", table, _FROM_MESH, added)
 
     def table_script(self, table: Table, family: Family, chains: str) -> str:
         """Return a script that creates a table with these ports and `chains`, which may jump to the DNAT chain `deal`.
 
         The map `single` is looked up twice, because a port may move to it from `several` between two lookups.
         """
+        opened_ports = (_open(table, p, targets) for p, targets in sorted(self._targets.items()) if p.family == family)
+        from_mesh = sorted(_mesh_element(min(ports)) for ports in self._on_loopback.values() if family == IPV4)
         return f"""\
 table {table} {{
+{_LOOPBACK_MAPS if family == IPV4 else ""}\
   map single {{ type inet_proto . inet_service : {family.address_type} . inet_service; }}
   map several {{ type inet_proto . inet_service : verdict; }}
   chain deal {{
@@ -137,13 +195,25 @@ table {table} {{
   }}
 {chains}\
 }}
-""" + "".join(_open(table, port, targets) for port, targets in sorted(self._targets.items()) if port.family == family)
+{"".join(opened_ports)}{elements("add", table, _FROM_MESH, from_mesh)}"""
+
+
+def _has_chain(port: Port, targets: frozenset[Target]) -> bool:
+    return len(targets) > (0 if port.loopback_address else 1)
+
+
+def _chain_map(port: Port) -> str:
+    return "loopback_ports" if port.loopback_address else "several"
+
+
+def _mesh_element(port: Port) -> str:
+    return f"{port.unbound.key} : goto {_chain(port)}"
 
 
 def _open(table: Table, port: Port, targets: frozenset[Target]) -> str:
-    if len(targets) <= 1:
+    if not _has_chain(port, targets):
         return elements("add", table, "single", (f"{port.key} : {address} . {number}" for address, number in targets))
-    element = elements("add", table, "several", [f"{port.key} : goto {_chain(port)}"])
+    element = elements("add", table, _chain_map(port), [f"{port.key} : goto {_chain(port)}"])
     return f"add chain {table} {_chain(port)}\n{_round_robin_rule(table, port, targets)}{element}"
 
 
@@ -152,14 +222,14 @@ def _round_robin_rule(table: Table, port: Port, targets: frozenset[Target]) -> s
         f"{index} : {address} . {number}" for index, (address, number) in enumerate(sorted(targets))
     )
     dnat = f"dnat {table.family} to numgen inc mod {len(targets)} map {{ {targets_map} }}"
-    return f"add rule {table} {_chain(port)} meta l4proto {port.protocol} {dnat}\n"
+    return f"add rule {table} {_chain(port)} meta l4proto {port.unbound.protocol} {dnat}\n"
 
 
 def _close(table: Table, port: Port, targets: frozenset[Target]) -> str:
-    if len(targets) <= 1:
+    if not _has_chain(port, targets):
         return elements("delete", table, "single", (port.key for _ in targets))
-    return elements("delete", table, "several", [port.key]) + f"delete chain {table} {_chain(port)}\n"
+    return elements("delete", table, _chain_map(port), [port.key]) + f"delete chain {table} {_chain(port)}\n"
 
 
 def _chain(port: Port) -> str:
-    return f"port_{port.protocol}_{port.number}"
+    return f"port_{port.protocol.replace('@', '_at_')}_{port.number}"

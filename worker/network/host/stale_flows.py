@@ -32,12 +32,13 @@ class TrackedFlows:
         """Delete UDP flows to `ports` whose task is gone, so that they are load-balanced again."""
         is_local = cache(listeners.is_local_address)
         self.delete_flows(
-            [port for port in ports if port.protocol == "udp"],
-            lambda port, entry: is_stale(entry, open_ports.targets(port), subnets, is_local),
+            [port for port in ports if port.unbound.protocol == "udp"],
+            lambda port, entry: is_stale(entry, open_ports.targets_at(port, entry.address), subnets, is_local),
         )
 
     def delete_connections_to(self, removed: PortTargets) -> None:
         """Delete the connections to a removed task, so that their next packet is answered with a reset."""
+        removed = frozenset((port.unbound, target) for port, target in removed)
         self.delete_flows(
             [port for port, _ in removed if port.protocol != "udp"],
             lambda port, flow: flow.is_dnat and (port, Target(flow.backend_address, flow.backend_port)) in removed,
@@ -55,13 +56,13 @@ class TrackedFlows:
                 self._conntrack.delete(entry)
 
     def with_ports(self, ports: Iterable[Port], *, skip_established: bool = False) -> list[tuple[Port, ConntrackEntry]]:
-        """Return the flows whose first packet went to one of `ports`, at any address.
+        """Return the flows whose first packet went to one of `ports`, at any address, each with its unbound port.
 
         `skip_established`: omit the answered connections, of which a busy port has very many.
         """
         queries: dict[tuple[Family, str], set[int]] = {}
         for port in ports:
-            queries.setdefault((port.family, port.protocol), set()).add(port.number)
+            queries.setdefault((port.family, port.unbound.protocol), set()).add(port.number)
         return [
             (Port(family, protocol, entry.port), entry)
             for (family, protocol), numbers in sorted(queries.items())

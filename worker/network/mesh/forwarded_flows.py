@@ -54,6 +54,8 @@ class ForwardedFlows:
 
 def _is_stale(state: MeshState, is_local: Callable[[str], bool], mark: int, port: Port, entry: ConntrackEntry) -> bool:
     is_udp = port.protocol == "udp"
+    if state.slots.has_others(on_loopback := port._replace(protocol=f"{port.protocol}@{entry.address}")):
+        port = on_loopback
     if not entry.is_dnat:
         # The flow began while no task served the port.
         return is_udp and state.slots.is_balanced(port) and is_local(entry.address)

@@ -211,7 +211,7 @@ class Mesh:
         if difference.lost:
             self._forwarded.flush_all_stale(state, config.families)
         else:
-            new_udp_ports = {port for port in difference.newly_remote if port.protocol == "udp"}
+            new_udp_ports = {port for port in difference.newly_remote if port.unbound.protocol == "udp"}
             self._forwarded.flush_stale(state, difference.withdrawn | new_udp_ports | toggled)
         self.problems = state.problems()
         return bool(views.mesh.shares) or self._forwarded.are_open()

@@ -8,7 +8,15 @@ device. As a frame leaves, its path address determines which peer gets it.
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, LOCAL_BRIDGE_GROUP, MESH, Family
+from pyswarm.worker.network.host.plan import (
+    BRIDGE,
+    FAMILIES,
+    FROM_OTHER_LOOPBACK,
+    IPV4,
+    LOCAL_BRIDGE_GROUP,
+    MESH,
+    Family,
+)
 from pyswarm.worker.network.kernel.scripts import Table, elements
 from pyswarm.worker.network.mesh.path_addresses import mask_of_node, path_address
 from pyswarm.worker.network.tunnel_addressing import tunnel_hardware_address
@@ -54,6 +62,7 @@ def chains(family: Family, local_node: LocalNode) -> str:
     - A packet forwarded to a node that no longer has a task for it is dropped, not refused: the entry node is about
       to learn that, and sends the client's retry to another node.
     - `handed` marks the connections that an entry node has forwarded here. `dealt_only` drops what was not DNATed.
+    - Only the output hook looks into `loopback_ports`. Their clients get a source that no forwarded packet may have.
     """
     ip = family.nft_name
     is_same_family = (":" not in local_node.address) == (family == IPV4)
@@ -62,11 +71,20 @@ def chains(family: Family, local_node: LocalNode) -> str:
     was_forwarded = (
         f"ct original {ip} daddr & {mask_of_node(family)} == {path_address(family, entry=0, node=local_node.number)}"
     )
-    from_loopback = f'oifname "{MESH}" ip saddr 127.0.0.0/8 snat to {source}' if family == IPV4 else ""
+    from_loopback, forged_source, loopback_lookups = "", "", {"prerouting": "", "output": ""}
+    if family == IPV4:
+        is_loopback_port = "ct original ip daddr . meta l4proto . th dport @loopback_keys"
+        from_loopback = (
+            f'oifname "{MESH}" {is_loopback_port} snat to {path_address(IPV4, entry=local_node.number, node=0)}\n'
+            f'    oifname "{MESH}" ip saddr 127.0.0.0/8 snat to {source}'
+        )
+        forged_source = f"    {FROM_OTHER_LOOPBACK} drop\n"
+        loopback_lookups["output"] = "    ip daddr . meta l4proto . th dport vmap @loopback_ports\n"
     balancing = "".join(
         f"""\
   chain {hook}_{when} {{
     type nat hook {hook} priority {priority}; policy accept;
+{loopback_lookups[hook]}\
     {condition}{family.local_address_match} meta l4proto . th dport vmap @ports
   }}
 """
@@ -91,6 +109,7 @@ def chains(family: Family, local_node: LocalNode) -> str:
   chain forward {{
     type filter hook forward priority mangle; policy accept;
     oifname != "{MESH}" accept
+{forged_source}\
     {ip} daddr {placeholder} {ip} daddr set ct original {ip} saddr
     tcp flags syn tcp option maxseg size set rt mtu
     goto dealt_only

@@ -6,16 +6,28 @@
 
 A slot's holder is the node that runs its task. When a slot is freed, the last slot moves into its place, so the cost of
 a change is proportional to the tasks that changed. Round-robin is not used because ports share the chains.
+
+Ports on a loopback address have the same three with the prefix `loopback_`, and that address at the start of the keys.
 """
 
 from collections import Counter
 from collections.abc import Collection, Iterator
 
-from pyswarm.worker.network.host.plan import FAMILIES, Family
+from pyswarm.worker.network.host.plan import FAMILIES, IPV4, Family
 from pyswarm.worker.network.host.ports import Port
 from pyswarm.worker.network.kernel.scripts import Table, elements
 from pyswarm.worker.network.mesh.path_addresses import path_address
 from pyswarm.worker.network.mesh.rules import table_of
+
+_LOOPBACK = "loopback_"
+_LOOPBACK_MAPS = """\
+  map loopback_ports { type ipv4_addr . inet_proto . inet_service : verdict; }
+  set loopback_keys { type ipv4_addr . inet_proto . inet_service; }
+  map loopback_holders { typeof ip daddr . meta l4proto . th dport . numgen random mod 1 : ip daddr; }
+"""
+
+_Chain = tuple[Family, str, int]
+"""The family, the prefix and the number of slots of a shared chain."""
 
 
 class Slots:
@@ -30,7 +42,7 @@ class Slots:
         self._excluded: set[Port] = set()
         self._sizes: dict[Port, int] = {}
         """The number of slots of each port, as stored in the nftables map `ports`."""
-        self._chain_refs: Counter[tuple[Family, int]] = Counter()
+        self._chain_refs: Counter[_Chain] = Counter()
         """How many ports jump to each chain."""
         self._dirty_ports: set[Port] = set()
         self._old_holders: dict[tuple[Port, int], int] = {}
@@ -42,6 +54,9 @@ class Slots:
     def has_others(self, port: Port) -> bool:
         """Whether other nodes have tasks for a port."""
         return len(self._holders.get(port, ())) > self.tasks(port, self._own_number)
+
+    def loopback_ports(self) -> list[Port]:
+        return [port for port in self._holders if port.loopback_address]
 
     def is_balanced(self, port: Port) -> bool:
         return self.has_others(port) and port not in self._excluded
@@ -77,69 +92,90 @@ class Slots:
 
     def script(self) -> str:
         """Return a script that applies all changes since the last script."""
-        old_refs: dict[tuple[Family, int], int] = {}
+        old_refs: dict[_Chain, int] = {}
         ports = "".join([line for port in sorted(self._dirty_ports) for line in self._resize(port, old_refs)])
-        added = [_chain(table_of(family), size) for (family, size), previous in old_refs.items() if not previous]
+        added = [_chain(table_of(f), prefix, size) for (f, prefix, size), previous in old_refs.items() if not previous]
         removed = [key for key in old_refs if not self._chain_refs[key]]
         for key in removed:
             del self._chain_refs[key]
-        holders = "".join(map(self._holder_changes, FAMILIES))
+        holders = "".join(self._holder_changes(family, prefix) for family in FAMILIES for prefix in _prefixes(family))
         self._dirty_ports, self._old_holders = set(), {}
-        return "".join([*added, holders, ports, *(f"delete chain {table_of(f)} of_{size}\n" for f, size in removed)])
+        deletions = (f"delete chain {table_of(family)} {prefix}of_{size}\n" for family, prefix, size in removed)
+        return "".join([*added, holders, ports, *deletions])
 
     def table_script(self, table: Table, family: Family, chains: str) -> str:
         """Return a script that creates a table with `chains` and all slots, as of the last `script` call."""
-        sizes = sorted(size for chain_family, size in self._chain_refs if chain_family == family)
-        ports = (f"{port.key} : goto of_{size}" for port, size in self._sizes.items() if port.family == family)
-        holders = (
-            self._element(port, slot, node)
-            for port, nodes in self._holders.items()
-            if port.family == family
-            for slot, node in enumerate(nodes)
-            if node != self._own_number
-        )
         return f"""\
 table {table} {{
+{_LOOPBACK_MAPS if family == IPV4 else ""}\
   map ports {{ type inet_proto . inet_service : verdict; }}
   map holders {{ typeof meta l4proto . th dport . numgen random mod 1 : {family.nft_name} daddr; }}
 {chains}\
 }}
-{"".join(_chain(table, size) for size in sizes)}\
-{elements("add", table, "holders", holders)}\
-{elements("add", table, "ports", ports)}"""
+{"".join(self._content(table, family, prefix) for prefix in _prefixes(family))}"""
 
-    def _resize(self, port: Port, old_refs: dict[tuple[Family, int], int]) -> Iterator[str]:
+    def _content(self, table: Table, family: Family, prefix: str) -> str:
+        sizes = {port: size for port, size in self._sizes.items() if (port.family, _prefix(port)) == (family, prefix)}
+        holders = (
+            self._element(port, slot, node)
+            for port, nodes in self._holders.items()
+            if (port.family, _prefix(port)) == (family, prefix)
+            for slot, node in enumerate(nodes)
+            if node != self._own_number
+        )
+        ports = (f"{port.key} : goto {prefix}of_{size}" for port, size in sizes.items())
+        return (
+            "".join(_chain(table, prefix, size) for size in sorted(set(sizes.values())))
+            + elements("add", table, f"{prefix}holders", holders)
+            + elements("add", table, f"{prefix}ports", ports)
+            + elements("add", table, "loopback_keys", (port.key for port in sizes if prefix))
+        )
+
+    def _resize(self, port: Port, old_refs: dict[_Chain, int]) -> Iterator[str]:
         """Yield the lines for a port's element, and record its chains' previous use counts in `old_refs`."""
         previous, size = self._sizes.get(port, 0), len(self._holders[port]) if self.is_balanced(port) else 0
         if previous == size:
             return
+        table, prefix = table_of(port.family), _prefix(port)
         for chain_size, step in ((previous, -1), (size, 1)):
             if chain_size:
-                old_refs.setdefault((port.family, chain_size), self._chain_refs[port.family, chain_size])
-                self._chain_refs[port.family, chain_size] += step
+                chain = port.family, prefix, chain_size
+                old_refs.setdefault(chain, self._chain_refs[chain])
+                self._chain_refs[chain] += step
+        if prefix and not (previous and size):
+            yield elements("add" if size else "delete", table, "loopback_keys", [port.key])
         if previous:
             del self._sizes[port]
-            yield elements("delete", table_of(port.family), "ports", [port.key])
+            yield elements("delete", table, f"{prefix}ports", [port.key])
         if size:
             self._sizes[port] = size
-            yield elements("add", table_of(port.family), "ports", [f"{port.key} : goto of_{size}"])
+            yield elements("add", table, f"{prefix}ports", [f"{port.key} : goto {prefix}of_{size}"])
 
-    def _holder_changes(self, family: Family) -> str:
+    def _holder_changes(self, family: Family, prefix: str) -> str:
         removed, added = [], []
         for (port, slot), previous in self._old_holders.items():
             holders = self._holders.get(port, ())
             node = holders[slot] if slot < len(holders) else self._own_number
-            if port.family == family and previous != node:
+            if previous != node and (port.family, _prefix(port)) == (family, prefix):
                 removed += [f"{port.key} . {slot}"] if previous != self._own_number else []
                 added += [self._element(port, slot, node)] if node != self._own_number else []
-        table = table_of(family)
-        return elements("delete", table, "holders", removed) + elements("add", table, "holders", added)
+        table, name = table_of(family), f"{prefix}holders"
+        return elements("delete", table, name, removed) + elements("add", table, name, added)
 
     def _element(self, port: Port, slot: int, node: int) -> str:
         address = self.engine_addresses.get(node) or path_address(port.family, entry=self._own_number, node=node)
         return f"{port.key} . {slot} : {address}"
 
 
-def _chain(table: Table, size: int) -> str:
-    random_key = f"meta l4proto . th dport . numgen random mod {size}"
-    return f"add chain {table} of_{size}\nadd rule {table} of_{size} dnat {table.family} to {random_key} map @holders\n"
+def _prefix(port: Port) -> str:
+    return _LOOPBACK if port.loopback_address else ""
+
+
+def _prefixes(family: Family) -> tuple[str, ...]:
+    return ("", _LOOPBACK) if family == IPV4 else ("",)
+
+
+def _chain(table: Table, prefix: str, size: int) -> str:
+    random_key = f"{'ip daddr . ' if prefix else ''}meta l4proto . th dport . numgen random mod {size}"
+    chain = f"{table} {prefix}of_{size}"
+    return f"add chain {chain}\nadd rule {chain} dnat {table.family} to {random_key} map @{prefix}holders\n"

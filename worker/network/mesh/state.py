@@ -14,7 +14,7 @@ from pyswarm.common.values.network_address import is_remote_host_address
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer, Share
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4
-from pyswarm.worker.network.host.ports import PROTOCOLS, Port
+from pyswarm.worker.network.host.ports import Port, is_valid_protocol
 from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.mesh.slots import Slots
 from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
@@ -146,7 +146,8 @@ class MeshState:
 
     def exclude(self, listening_ports: Collection[tuple[str, int]]) -> set[Port]:
         """Leave exactly these ports to the host's processes; return those for which that changed."""
-        ports = (Port(family, *key) for key in listening_ports for family in self._families)
+        ports = {Port(family, *key) for key in listening_ports for family in self._families}
+        ports.update([port for port in self.slots.loopback_ports() if port.unbound in ports])
         self._host_ports = frozenset(filter(self.slots.has_others, ports))
         return self.slots.exclude(self._host_ports)
 
@@ -168,7 +169,7 @@ class MeshState:
     def problems(self) -> tuple[NetworkTrouble, ...]:
         """Return the problems that prevent this node from answering for other nodes."""
         problems = []
-        if in_use := sorted({(port.number, port.protocol) for port in self._host_ports}):
+        if in_use := sorted({(port.number, port.unbound.protocol) for port in self._host_ports}):
             names = ", ".join(f"{number}/{protocol}" for number, protocol in in_use[:_NAMED_PORTS_MAX])
             names += f" and {len(in_use) - _NAMED_PORTS_MAX} more" if len(in_use) > _NAMED_PORTS_MAX else ""
             message = f"the routing mesh skips port {names} on this node: a host process is listening on it"
@@ -226,7 +227,7 @@ class MeshState:
 
     def _update_slots(self, protocol: str, number: int, node: int, diff: MeshDiff) -> None:
         """Update another node's slots for a port."""
-        if not self.place.is_entry or node == self.place.number or protocol not in PROTOCOLS:
+        if not self.place.is_entry or node == self.place.number or not is_valid_protocol(protocol):
             return
         for family in self._families:
             port = Port(family, protocol, number)
@@ -268,7 +269,7 @@ class MeshState:
         if share.engine_address:
             is_usable = port.family == IPV4 and (node, share.engine_address, port.number) in self.engine_ports
         else:
-            is_usable = node in self.peers and (port.family == IPV4 or share.has_ipv6)
+            is_usable = node in self.peers and (port.family == IPV4 or (share.has_ipv6 and not port.loopback_address))
         return share.tasks if is_usable else 0
 
     def _is_skipped(self, port: Port, node: int) -> bool:

@@ -193,7 +193,8 @@ def leave_update(attachments: Iterable[SandboxAttachment], views: Views) -> Netw
 def shadowed_port_problems(sandboxes: Iterable[Sandbox], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
     """Report services' published ports that are shadowed by a standalone container on this node, which has priority."""
     owners = {(port.host_port, port.protocol): sandbox.name for sandbox in sandboxes for port in sandbox.open_ports}
-    shadowed = sorted(owners.keys() & {(share.port, share.protocol) for share in shares}) if owners else []
+    served = ((share.port, share.protocol.partition("@")[0]) for share in shares)
+    shadowed = sorted(owners.keys() & served) if owners else []
     if not shadowed:
         return ()
     (number, protocol), name = shadowed[0], owners[shadowed[0]]

@@ -9,6 +9,7 @@ from pyswarm.common.values.standalone_ids import built_in_id
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, NONE
 from pyswarm.proto.model.objects import Network
+from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.model.standalone import AttachedNetwork, PortBinding, StandaloneContainer, StandaloneEndpoint
 from pyswarm.worker.network.host.plan import hardware_address_of
 from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment
@@ -55,9 +56,14 @@ def tasks_of(network: "Networks") -> list[StandaloneContainer]:
             name = request.built_in or BRIDGE
             links = (on_bridge(id, network) if name == BRIDGE else AttachedNetwork(built_in_id(name), name), *links)
         open_ports = published.get(id, ()) if request.built_in != NONE else ()
-        ports = tuple(PortBinding(protocol, target, ANY, host_port) for protocol, host_port, target in open_ports)
+        ports = tuple(_binding(*port) for port in open_ports)
         tasks.append(StandaloneContainer(id, links=links, ports=ports))
     return tasks
+
+
+def _binding(bound_protocol: str, host_port: int, target_port: int) -> PortBinding:
+    protocol, host_ip = split_bound_protocol(bound_protocol)
+    return PortBinding(protocol, target_port, host_ip or ANY, host_port)
 
 
 def link_of(

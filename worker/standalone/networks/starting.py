@@ -14,6 +14,7 @@ from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.network_views import Endpoint
 from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.model.standalone import PortBinding, StandaloneSpec
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.standalone.sandbox import Sandbox
@@ -137,4 +138,4 @@ def _used_ports(network: "Networks") -> Iterator[tuple[str, str, int]]:
         yield from ((port.protocol, port.host_address, port.host_port) for port in sandbox.ports)
     task_ports = [port for opened in network.host.published().values() for port in opened]
     for protocol, number, _ in (*task_ports, *network.views.mesh.shares):
-        yield from ((protocol, address, number) for address in (ports.ANY, ports.ANY6))
+        yield from ((split_bound_protocol(protocol)[0], address, number) for address in (ports.ANY, ports.ANY6))
