@@ -1,4 +1,4 @@
-"""Ports on a loopback address, on a real kernel: the task is on the second of two machines, and a client is beside them."""
+"""Ports on a loopback address, on a real kernel: two machines, of which the second has the task, and a client."""
 
 import socket
 from collections.abc import Iterator
