@@ -28,7 +28,7 @@ from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.progress import stream_progress
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
-from pyswarm.common.rules.runtime_features import RUNTIME_FEATURES
+from pyswarm.common.rules.runtime_features import RELAYED_BUILDS, RUNTIME_FEATURES
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -76,7 +76,7 @@ class RuntimeService(rpc.RuntimeServicer):
             cgroup_version=self._cgroup_version,
             kernel=os.uname().release,
             lacks=self._missing_features,
-            features=RUNTIME_FEATURES,
+            features=(*RUNTIME_FEATURES, RELAYED_BUILDS),
             apparmor=self._apparmor.status(),
             capacity=types.Resources(
                 nano_cpus=len(os.sched_getaffinity(0)) * 1_000_000_000,

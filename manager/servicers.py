@@ -117,6 +117,9 @@ def build_servicers(
         recorder=audit.recorder,
         forwarder=forwarder,
         entropy=SYSTEM_ENTROPY,
+        writer=writer,
+        clock=clock,
+        dispatcher=dispatcher,
     )
     metrics = MetricsServicer(
         counters,

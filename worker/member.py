@@ -26,7 +26,7 @@ from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.describe import declared_node_of, describe_node
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
-from pyswarm.worker.agent.relay.dialer import RelayDialer
+from pyswarm.worker.agent.relay.dialer import BuildSupport, RelayDialer
 from pyswarm.worker.agent.role import NodeRole, RoleState
 from pyswarm.worker.agent.tasks.journal import Journal
 from pyswarm.worker.agent.usage.sampler import UsageSampler
@@ -138,7 +138,10 @@ class NativeMember:
             heartbeat_period_seconds=lambda: self._member.heartbeat_period_seconds,
         )
         self._relay = RelayDialer(
-            paths.certificates, runtime=runtime.channel, allows_privileged=declared.allowance.privileged
+            paths.certificates,
+            runtime=runtime.channel,
+            allows_privileged=declared.allowance.privileged,
+            builds=BuildSupport(paths.worker_socket, self._layers.fetch_base_image),
         )
         self._member: ClusterMember = ClusterMember(
             paths,

@@ -13,18 +13,27 @@ from pyswarm.agent_runtime.image.writer import Hold
 from pyswarm.common.dockerfile.location import SourceLocation
 from pyswarm.common.exception_groups import first_error
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.proto.errors import NotFound, SwarmError
-from pyswarm.proto.v1 import runtime_pb2
+from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError, Unavailable
+from pyswarm.proto.v1 import build_pb2, runtime_pb2
+
+_NO_LOCAL_IMAGES = (
+    "An image that only a node has cannot be the base of this build: store it in the cluster first, with "
+    "`pyswarm image load` through a context, or `pyswarm image push --cluster` on a manager."
+)
 
 
 class BaseImages:
-    """Resolves a build's base images. If `always_pull` is true, even images that are present locally are pulled."""
+    """Resolves a build's base images.
 
-    def __init__(self, store: ImageStore, session: BuildSession, hold: Hold, *, always_pull: bool) -> None:
+    A relayed build uses a cluster image first. Of the node's own images it sees only those that were pulled from the
+    repository that it names, so it cannot read what was built or loaded here.
+    """
+
+    def __init__(self, store: ImageStore, session: BuildSession, hold: Hold, request: build_pb2.BuildRequest) -> None:
         self._store = store
         self._session = session
         self._hold_layers = hold
-        self._always_pull = always_pull
+        self._request = request
         self.images: dict[BaseImageRef, LocalImage] = {}
         self.blobs: dict[str, Descriptor] = {}
 
@@ -40,7 +49,7 @@ class BaseImages:
         async with self._session.step(f"[internal] load metadata for {base.reference}") as step:
             try:
                 async with self._store.writer.gc_paused():
-                    image = await self._find_local(base) or await self._pull(base, step)
+                    image = await self._resolve(base, step)
                     self.blobs |= self._store.writer.blobs_of(image)
                     await self._hold_layers(tuple(image.config["rootfs"]["diff_ids"]))
             except SwarmError as error:
@@ -48,12 +57,38 @@ class BaseImages:
                 raise type(error)(location.show(error.message), remedy=error.remedy) from error
         self.images[base] = image
 
+    async def _resolve(self, base: BaseImageRef, step: StepProgress) -> LocalImage:
+        if "/" not in base.reference:  # an image ID, which cannot be pulled
+            if self._request.is_relayed:
+                raise PermissionDenied("a build through a manager cannot use an image ID", remedy="Use its name.")
+            return await self._store.resolve(base.reference)
+        if self._request.is_relayed and (image := await self._find_in_cluster(base)) is not None:
+            return image
+        local = None if self._request.pull else await self._find_local(base)
+        if local is not None and not self._request.pull_if_possible:
+            return local
+        try:
+            return await self._pull(base, step)
+        except (NotFound, PermissionDenied, Unavailable) as error:
+            if local is None:
+                error.remedy = f"{error.remedy} {_NO_LOCAL_IMAGES * self._request.is_relayed}".strip()
+                raise
+            step.status(f"using the node's copy, because the pull failed: {error.message}")
+            return local
+
+    async def _find_in_cluster(self, base: BaseImageRef) -> LocalImage | None:
+        """Have the agent fetch a cluster image. It answers with an error if the client may not read the image."""
+        answer = await self._session.request(cluster_image=base.reference)
+        if answer.missing:
+            return None
+        image = await self._store.resolve(answer.data.decode())
+        return image if _fits_platform(image, base) else None
+
     async def _find_local(self, base: BaseImageRef) -> LocalImage | None:
-        if "/" not in base.reference:
-            return await self._store.resolve(base.reference)  # an image ID, which cannot be pulled
         with suppress(NotFound):
             image = await self._store.resolve(base.reference)
-            if not self._always_pull and image.config.get("architecture") in (base.platform.architecture, None, ""):
+            is_permitted = not self._request.is_relayed or self._store.was_pulled_as(image, base.reference)
+            if is_permitted and _fits_platform(image, base):
                 return image
         return None
 
@@ -68,4 +103,10 @@ class BaseImages:
         login = (await self._session.request(login=parse_reference(base.reference).registry)).login
         if base.platform.architecture != this_architecture():
             return await self._store.fetch(base.reference, progress, login, str(base.platform))
+        if self._request.is_relayed:
+            return await self._store.pull_copy(base.reference, progress, login)
         return await self._store.pull(base.reference, progress, with_recipes=True, login=login)
+
+
+def _fits_platform(image: LocalImage, base: BaseImageRef) -> bool:
+    return image.config.get("architecture") in (base.platform.architecture, None, "")

@@ -67,7 +67,7 @@ class Builder:
             sources = Sources(request, session, self.store.web, directories, cleanup, scratch)
             text = (await sources.dockerfile()).decode("utf-8", "replace")
             dockerfile = await self._in_thread(partial(parse_dockerfile, text, request.dockerfile or "Dockerfile"))
-            bases = BaseImages(self.store, session, hold, always_pull=request.pull)
+            bases = BaseImages(self.store, session, hold, request)
             while True:
                 configs = {base: image.config for base, image in bases.images.items()}
                 build_plan = await self._in_thread(partial(plan, dockerfile, options, configs))
@@ -91,7 +91,7 @@ class Builder:
                 return pb.BuildResult()
             config = image_config([*build_plan.stages.values()][-1].document, result)
             async with session.step("exporting to image") as progress:
-                image = await self.store.writer.add(config, names, bases.blobs)
+                image = await self.store.writer.add(config, names, bases.blobs, for_cluster=request.is_relayed)
                 progress.status(f"writing image {image.id} done")
                 for name in names:
                     progress.status(f"naming to {name} done")

@@ -4,14 +4,14 @@ The worker transports the data and authorizes readers (worker/image_peers). This
 """
 
 import io
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
 from functools import partial
 
 import zstandard
 
 from pyswarm.agent_runtime.image.archive.save import rechunked
-from pyswarm.agent_runtime.image.catalogue import Catalogue
+from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, disk_error
 from pyswarm.agent_runtime.image.downloads import ActiveDownloads, ImageDocuments
@@ -44,7 +44,9 @@ class Exchange:
         catalogue: Catalogue,
         downloads: ActiveDownloads,
         gc_paused: Callable[[], AbstractAsyncContextManager[None]],
+        load: Callable[[AsyncIterator[bytes]], Awaitable[list[LocalImage]]],
     ) -> None:
+        self._load = load
         self._content = content
         self._layers = layers
         self._catalogue = catalogue
@@ -57,14 +59,21 @@ class Exchange:
         """Describe a tagged image as this node could serve it to the cluster. Raises NotFound."""
         reference = parse_reference(name)
         digest, _ = self._catalogue.find(self._catalogue.pinned(str(reference)) or str(reference))
-        info, origin = self._catalogue.info(digest), self._catalogue.references.origins.of(digest)
+        offer, origin = self.offer_by_digest(digest), self._catalogue.references.origins.of(digest)
         is_named = self._catalogue.references.get(str(reference)) is not None
+        offer.is_own = is_named and not any(source.startswith(f"{reference.name}@") for source in origin.digests)
+        return offer
+
+    def offer_by_digest(self, digest: str) -> pb.ImageOffer:
+        """Like `offer`, for the image with this manifest. Raises NotFound."""
+        if digest not in self._catalogue.references.digests():
+            raise NotFound(f"image {digest} is not on this node", remedy="Build or load it again.")
+        summary = self._catalogue.info(digest).summary
         offer = pb.ImageOffer(
             digest=digest,
-            size_bytes=info.summary.size_bytes,
-            architecture=info.summary.platform.architecture,
-            tagged_at=origin.tagged_at,
-            is_own=is_named and not any(source.startswith(f"{reference.name}@") for source in origin.digests),
+            size_bytes=summary.size_bytes,
+            architecture=summary.platform.architecture,
+            tagged_at=self._catalogue.references.origins.of(digest).tagged_at,
         )
         if not self._catalogue.has_recipes(digest):
             offer.hindrance, offer.remedy = _NO_RECIPE, "Load or pull the image again: that adds the missing data."
@@ -155,6 +164,22 @@ class Exchange:
         return ImageDocuments(index, manifest, config, self._catalogue.info(digest).diff_ids, nested)
 
     # Receiving
+
+    async def load_unnamed(self, chunks: AsyncIterator[pb.LayerChunk]) -> list[pb.NamedImageOffer]:
+        """Load an archive for the cluster, and return its names with their images. Raises as `ImageStore.load` does."""
+
+        async def archive() -> AsyncIterator[bytes]:
+            async for chunk in chunks:
+                yield chunk.data
+                if chunk.is_last:
+                    return
+            raise Unavailable("the archive ended early, so nothing was loaded", remedy="Load it again.")
+
+        return [
+            pb.NamedImageOffer(name=name, offer=self.offer_by_digest(image.digest))
+            for image in await self._load(archive())
+            for name in image.loaded_as or ("",)
+        ]
 
     async def begin(self, request: pb.BeginImageRequest) -> AsyncGenerator[pb.BeginImageResponse]:
         """Yield the missing layers; then yield again, with none, once the image is stored under its name.

@@ -49,8 +49,14 @@ class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
                 yield step
 
     async def GetOffer(self, request: pb.GetOfferRequest, context: Any) -> pb.ImageOffer:
-        offer = await self._exchange().offer(request.reference)
+        exchange = self._exchange()
+        offer = exchange.offer_by_digest(request.digest) if request.digest else await exchange.offer(request.reference)
         if not self._serves:
             offer.hindrance = "this node does not serve images to peers"
             offer.remedy = "Remove `peers = false` from its config.toml, or load the image on another manager."
         return offer
+
+    async def LoadUnnamedImages(
+        self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any
+    ) -> pb.LoadUnnamedImagesResponse:
+        return pb.LoadUnnamedImagesResponse(images=await self._exchange().load_unnamed(aiter(request_iterator)))

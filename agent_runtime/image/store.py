@@ -99,7 +99,14 @@ class ImageStore:
         """Peer-to-peer transfer of images to and from other nodes."""
         from pyswarm.agent_runtime.image.exchange import Exchange
 
-        return Exchange(self._content, self._layers, self._catalogue, self._puller.downloads, self._gc_paused)
+        return Exchange(
+            self._content,
+            self._layers,
+            self._catalogue,
+            self._puller.downloads,
+            self._gc_paused,
+            partial(self.load, for_cluster=True),
+        )
 
     # Reading
 
@@ -196,6 +203,28 @@ class ImageStore:
         async with self._adding_image():
             return self._catalogue.image((await self._read_remote(ref, pull, login)).digest)
 
+    async def pull_copy(self, reference: str, progress: Progress, login: pb.RegistryLogin) -> LocalImage:
+        """Pull an image for a caller who may neither move this node's tags nor read its other images by digest.
+
+        The registry is always contacted, and the image is stored as NAME:TAG@DIGEST. Raises as `pull` does.
+        """
+        ref = parse_reference(reference)
+        pull = partial(self._puller.pull, ref=ref, progress=progress, with_recipes=True, platform="")
+        async with self._adding_image():
+            pulled = await self._read_remote(ref, pull, login)
+            self._references.assign_names(
+                [str(replace(ref, digest=pulled.resolved_digest))], pulled.digest, for_task=True
+            )
+            self._references.origins.add(
+                pulled.digest, f"{ref.name}@{pulled.resolved_digest}", nested_indexes=pulled.nested_indexes
+            )
+            return self._catalogue.image(pulled.digest)
+
+    def was_pulled_as(self, image: LocalImage, reference: str) -> bool:
+        """Whether an image came from the repository that a reference names, as opposed to being built or loaded."""
+        repository = parse_reference(reference).name
+        return any(name.startswith(f"{repository}@") for name in self._references.origins.of(image.digest).digests)
+
     def _is_present(self, digest: str, with_recipes: bool) -> bool:
         return self._catalogue.is_complete(digest) and (not with_recipes or self._catalogue.has_recipes(digest))
 
@@ -267,8 +296,8 @@ class ImageStore:
             ref, self._web, login=credentials, on_status=on_status, pull_scopes=tuple(pull_scopes), is_push=is_push
         )
 
-    async def load(self, chunks: AsyncIterator[bytes]) -> list[LocalImage]:
-        """Load the images from a `docker save` or OCI layout archive.
+    async def load(self, chunks: AsyncIterator[bytes], *, for_cluster: bool = False) -> list[LocalImage]:
+        """Load the images from a `docker save` or OCI layout archive. With `for_cluster`, they get no names.
 
         Raises InvalidArgument, BadLayer, WrongDigest, ResourceExhausted; images before the faulty one are kept.
         """
@@ -279,7 +308,7 @@ class ImageStore:
                     partial(archive.import_saved_image, saved, self._content, self._layers)
                 )
                 names = tuple(str(parse_reference(name)) for name in saved.references)
-                self._references.assign_names(names, digest)
+                self.writer.register(digest, names, for_cluster=for_cluster)
                 loaded.append(replace(self._catalogue.image(digest), bare_tag=saved.bare_tag, loaded_as=names))
         if not loaded:
             raise InvalidArgument(

@@ -18,6 +18,7 @@ from pyswarm.agent_runtime.image.gc.holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import Descriptor, chain_ids, digest_of, read_manifest
 from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidReference
 
@@ -81,7 +82,14 @@ class ImageWriter:
         manifest = read_manifest(self.catalogue.manifest_of(image.digest), image.digest)
         return dict(zip(image.config["rootfs"]["diff_ids"], manifest.layers, strict=True))
 
-    async def add(self, config: Mapping[str, Any], names: Sequence[str], blobs: Mapping[str, Descriptor]) -> LocalImage:
+    async def add(
+        self,
+        config: Mapping[str, Any],
+        names: Sequence[str],
+        blobs: Mapping[str, Descriptor],
+        *,
+        for_cluster: bool = False,
+    ) -> LocalImage:
         """Create an image from held layers. `names` come from `image_name`. Raises ResourceExhausted."""
         data = msgspec.json.encode(config, order="sorted")
 
@@ -95,8 +103,19 @@ class ImageWriter:
 
         async with self.gc_paused():
             digest = await run_to_completion(write)
-            self.catalogue.references.assign_names(names, digest)
+            self.register(digest, names, for_cluster=for_cluster)
             return self.catalogue.image(digest)
+
+    def register(self, digest: str, names: Sequence[str], *, for_cluster: bool) -> None:
+        """Add a complete image to the node's list.
+
+        An image for the cluster gets no names, because the managers have not accepted it yet. It counts as a copy, so
+        that garbage collection may remove it once the cluster no longer retains it here.
+        """
+        references = self.catalogue.references
+        references.assign_names(() if for_cluster else names, digest, for_task=for_cluster)
+        if for_cluster:
+            references.origins.used([digest], SYSTEM_CLOCK.now())
 
     def _blob(self, diff_id: str, blob: Descriptor | None) -> tuple[str, int, str]:
         if blob is None:

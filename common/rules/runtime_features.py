@@ -14,6 +14,9 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 RUNTIME_FEATURES: Final = tuple(field.runtime for field in spec_fields().values() if field.runtime)
 """The features of this version's runtime, each named after the field that requires it."""
 
+RELAYED_BUILDS: Final = "relayed_builds"
+"""The runtime confines a build with `is_relayed`, and loads images without naming them. No container needs this."""
+
 
 def required_runtime_features(config: pb.ContainerConfig) -> list[str]:
     messages = (config, *config.mounts)

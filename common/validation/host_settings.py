@@ -16,6 +16,8 @@ from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Ulimit
 ULIMITS: Final = frozenset(
     """core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack""".split()  # noqa: SIM905
 )
+UNPRIVILEGED_ULIMITS: Final = ULIMITS - {"nice", "rtprio"}
+"""Ulimits that operators may set. The other two could give a process priority over the node's daemons."""
 _IPC_SYSCTLS: Final = frozenset(
     """kernel.msgmax kernel.msgmnb kernel.msgmni kernel.sem kernel.shmall kernel.shmmax kernel.shmmni
     kernel.shm_rmid_forced""".split()  # noqa: SIM905

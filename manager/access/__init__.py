@@ -8,6 +8,7 @@ The auth interceptor (common/rpc) has already checked each method's minimum role
     writes.py       the rules for each change of a plan, denied by default
     services.py     the rules for services, and for the secrets and configs that they use
     volumes.py      the rules for volume mounts
+    images.py       the rules for cluster images: which names an operator writes, and which it reads
     elevation.py    which settings of a service need an admin
     networks.py     the rules for networks
     requests.py     early checks of a scoped user's request, so that later errors reveal nothing about other stacks

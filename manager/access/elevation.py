@@ -16,7 +16,7 @@ from msgspec.structs import fields
 from pyswarm.common.specs import log_settings as logs
 from pyswarm.common.specs.refusals import Refusal
 from pyswarm.common.specs.volume_options import CLUSTER, LOCAL
-from pyswarm.common.validation.host_settings import is_namespaced_sysctl
+from pyswarm.common.validation.host_settings import UNPRIVILEGED_ULIMITS, is_namespaced_sysctl
 from pyswarm.common.values.capability_names import DEFAULT_CAPABILITIES
 from pyswarm.proto.model import confinement, spec
 from pyswarm.proto.model.fields import OPERATOR, AdminOnly, SpecField, declarations, nested_types
@@ -50,10 +50,6 @@ _TMPFS_OPTIONS: Final = frozenset(
     atime noatime diratime nodiratime relatime norelatime strictatime nostrictatime noswap
     private rprivate""".split()  # noqa: SIM905
 )
-_ULIMITS: Final = frozenset(
-    "core cpu data fsize locks memlock msgqueue nofile nproc rss rttime sigpending stack".split()  # noqa: SIM905
-)
-"""Ulimits that operators may set. `nice` and `rtprio` could give a process priority over the node's daemons."""
 _PRIVATE_NAMESPACES: Final = ("", "private", "shareable", "none")
 _CDI_GPU: Final = re.compile(r"[^/=]+/gpu=[^/=]+")
 _RESERVED_LABEL_PREFIX: Final = "pyswarm."
@@ -133,7 +129,7 @@ def _sysctls(_: object, keys: Iterable[str]) -> Iterator[str]:
 
 
 def _ulimit(limit: spec.Ulimit, name: str) -> Iterator[str]:
-    if name not in _ULIMITS and (limit.soft or limit.hard):
+    if name not in UNPRIVILEGED_ULIMITS and (limit.soft or limit.hard):
         yield f"the ulimit {name} can starve the node's daemons"
 
 

@@ -13,7 +13,7 @@ from pyswarm.manager.access.scope import Labelled, Scope
 from pyswarm.manager.hidden_names import name_filter
 from pyswarm.manager.routes.writes import with_requested_specs
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.objects import AsSent, Object, Service
+from pyswarm.proto.model.objects import AsSent, ClusterImage, Object, Service
 from pyswarm.proto.model.users import User, UserRole
 
 Stored = TypeVar("Stored", bound=Object)
@@ -34,6 +34,9 @@ class Rights(Struct, frozen=True):
 
     def has_stack(self, stack: str) -> bool:
         return self.scope is None or self.scope.has_stack(stack)
+
+    def can_read_image(self, image: ClusterImage) -> bool:
+        return not image.stack or self.has_stack(image.stack)
 
     def redact(self, subject: Stored) -> Stored:
         """Return a visible object as this caller may read it."""

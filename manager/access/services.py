@@ -13,8 +13,10 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.refusals import Refusal
+from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.access.elevation import NODE_PORTS, elevations, node_port_clause
+from pyswarm.manager.access.images import is_foreign
 from pyswarm.manager.access.rights import Rights, storable_as_sent
 from pyswarm.manager.access.scope import Scope
 from pyswarm.manager.access.volumes import VolumeRules
@@ -29,7 +31,7 @@ from pyswarm.manager.routes.network import PROXY_NETWORK
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
 from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Service, Stack
-from pyswarm.proto.model.spec import PortConfig, ServiceSpec, configs_of, containers_of, secrets_of
+from pyswarm.proto.model.spec import PortConfig, ServiceSpec, configs_of, containers_of, images_of, secrets_of
 from pyswarm.proto.model.states import FailureAction
 from pyswarm.proto.model.volumes import BackupTarget
 
@@ -171,6 +173,12 @@ class ServiceRules:
             if id not in self._created_ids and not (scope.owns(payload) if payload else scope.has_name(name)):
                 remedy = f"Use a {kind} that has your stack's label, {STACK_LABEL}."
                 yield f"{kind}s", f"{kind} {name or id} was not found in your stacks", remedy
+        for image in images_of(spec.task_template):
+            if is_foreign(self._rights, snapshot, image):
+                remedy = (
+                    "Name an image of your stacks or of a registry, or one that an admin has stored in the cluster."
+                )
+                yield "image", f"image {without_digest(image)} was not found in your stacks", remedy
         for network in spec.task_template.networks:
             if not self._may_attach(scope, network):
                 name = network.network_name or network.network_id

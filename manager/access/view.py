@@ -66,7 +66,9 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from (home for home in snapshot.all(VolumeHome) if scope.has_service(snapshot, home.id.rpartition(".")[0]))
     yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_volume(snapshot, volume.name))
     yield from (attachment for attachment in snapshot.all(Attachment) if attachment.container_id in tasks)
-    yield from (image for image in snapshot.all(ClusterImage) if image.id in images or image.name in images)
+    for image in snapshot.all(ClusterImage):
+        if scope.has_stack(image.stack) or image.id in images or (not image.stack and image.name in images):
+            yield image
 
 
 def _is_revision_visible(snapshot: Snapshot, scope: Scope, revision: Revision) -> bool:

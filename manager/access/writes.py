@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.specs.refusals import Refusal
+from pyswarm.manager.access import images
 from pyswarm.manager.access.networks import network_refusals
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.access.scope import Labelled, is_reserved_stack, stack_of
@@ -29,6 +30,7 @@ from pyswarm.proto.model.objects import (
     STACK_LABEL,
     VERSION_OF_LABEL,
     Attachment,
+    ClusterImage,
     Config,
     Network,
     Node,
@@ -119,6 +121,8 @@ class PlanCheck:
                 pass
             case (VolumeHome() | ManagedVolume()) as before, _ if self._forgets_own_volume(before, new):
                 pass
+            case ((ClusterImage() | None), ClusterImage() as image) | (ClusterImage() as image, None):
+                yield from self._image_refusals(image, is_removed=new is None)
             case Node() as before, Node() as after:
                 yield from self._node_refusals(before, after)
             case _:
@@ -165,6 +169,14 @@ class PlanCheck:
             if existing is not None and spec not in recorded:
                 granted = set(network_refusals(self._rights, self._snapshot, existing.spec))
                 yield from (r for r in network_refusals(self._rights, self._snapshot, spec) if r not in granted)
+
+    def _image_refusals(self, image: ClusterImage, *, is_removed: bool) -> Iterator[Refusal]:
+        if not is_removed and not image.former_since:
+            yield from images.write_refusals(
+                self._rights, self._snapshot, self._services, name=image.name, stack=image.stack
+            )
+        elif not (image.stack and self._rights.has_stack(image.stack)):
+            yield Refusal("image", image.name, "", "an admin or another stack has stored this image", _ASK_ADMIN)
 
     def _move_refusals(self, task: Task) -> Iterator[Refusal]:
         service = self._snapshot.service(task.service_id)

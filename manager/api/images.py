@@ -18,8 +18,6 @@ from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 
-_ARCHITECTURE_LENGTH_MAX = 32
-
 
 class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
     def __init__(
@@ -53,7 +51,7 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
                 node_id=request.node_id,
                 now=self._clock.now(),
                 serving=dispatcher.images.serving,
-                architecture=offer.architecture[:_ARCHITECTURE_LENGTH_MAX],
+                architecture=offer.architecture,
             )
 
         version, plan = await self._writer.update(push)
@@ -67,16 +65,15 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
         await self._consensus.read_barrier()
         snapshot = self._store.view
         if request.name:
-            # Images belong to no stack. As with an image in a registry, anyone who knows its name may run it.
-            return _list_response(snapshot, decide.images_named(snapshot, request.name))
-        return _list_response(snapshot, (await visible_part(snapshot, caller_rights())).all(ClusterImage))
+            return list_response(snapshot, _readable(decide.images_named(snapshot, request.name)))
+        return list_response(snapshot, (await visible_part(snapshot, caller_rights())).all(ClusterImage))
 
     async def WatchClusterImage(
         self, request: pb.WatchClusterImageRequest, context: Any
     ) -> AsyncIterator[pb.ClusterImageStatus]:
         snapshot, commits = self._store.view_and_watch(selectors=[Selector("image", "id", request.reference)])
         with commits:
-            while (image := snapshot.find(ClusterImage, request.reference)) is not None:
+            while (image := snapshot.find(ClusterImage, request.reference)) is not None and _readable([image]):
                 yield _message(snapshot, image)
                 await commits.next_batch()
                 snapshot = self._store.view
@@ -88,8 +85,10 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
         removed = pb.ListClusterImagesResponse()
 
         def remove(snapshot: Snapshot) -> Plan:
-            removed.CopyFrom(_list_response(snapshot, decide.images_named(snapshot, request.name)))
-            return decide.remove_images(snapshot, request.name)
+            images = _readable(decide.images_named(snapshot, request.name))
+            removed.CopyFrom(list_response(snapshot, images))
+            with caller_rights().masking_errors():
+                return decide.remove_images(snapshot, request.name, images)
 
         await self._writer.update(remove)
         return removed
@@ -104,7 +103,13 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
         return pb.ConfirmClusterImageResponse()
 
 
-def _list_response(snapshot: Snapshot, images: Iterable[ClusterImage]) -> pb.ListClusterImagesResponse:
+def _readable(images: Iterable[ClusterImage]) -> list[ClusterImage]:
+    """As with an image in a registry, anyone who knows the name may use an image that no stack owns."""
+    rights = caller_rights()
+    return [image for image in images if rights.can_read_image(image)]
+
+
+def list_response(snapshot: Snapshot, images: Iterable[ClusterImage]) -> pb.ListClusterImagesResponse:
     return pb.ListClusterImagesResponse(images=[_message(snapshot, image) for image in images])
 
 
@@ -125,4 +130,6 @@ def _message(snapshot: Snapshot, image: ClusterImage) -> pb.ClusterImageStatus:
         is_former=bool(image.former_since),
         keepers=holders,
         architecture=image.architecture,
+        stack=image.stack,
+        inputs_digest=image.inputs_digest if any(holder.has_it and not holder.is_down for holder in holders) else "",
     )

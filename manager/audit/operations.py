@@ -40,9 +40,11 @@ _ACTIONS: Final[Mapping[str, str]] = {
     "Join": "manager.join",
     "Leave": "manager.leave",
     "ListRecords": "audit.list",
+    "LocateImageForClient": "image.read",
     "RemoveClusterVolume": "volume.remove",
     "RevokeUserKeys": "user.revoke",
     "SetBackupPolicy": "volume.update",
+    "StoreImagesForClient": "image.store",
     "UpdateClusterVolume": "volume.update",
     "WhoAmI": "user.whoami",
 }

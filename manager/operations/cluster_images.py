@@ -7,7 +7,7 @@ three nodes that have the image remain assigned.
 """
 
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -29,6 +29,15 @@ FETCH_SECONDS: Final = 30.0
 """How long assigned nodes have to fetch an image after its last change, plus a second for each megabyte."""
 UNTAGGED_RETENTION_SECONDS: Final = 600.0
 """A tag's previous image is retained at least this long: a service that uses it may be about to be written."""
+_ARCHITECTURE_LENGTH_MAX: Final = 32
+
+
+class BuildOrigin(NamedTuple):
+    """The fields of `ClusterImage` that a build or load through a manager sets."""
+
+    stack: str = ""
+    inputs_digest: str = ""
+    built_on: str = ""
 
 
 def name_of(text: str) -> str:
@@ -48,6 +57,11 @@ def images_named(snapshot: Snapshot, text: str) -> tuple[ClusterImage, ...]:
     return tuple(image for image in images if reference.digest in ("", image.digest))
 
 
+def current_image(snapshot: Snapshot, text: str) -> ClusterImage | None:
+    """Return the image that a name points to. Raises InvalidReference."""
+    return next((image for image in images_named(snapshot, text) if not image.former_since), None)
+
+
 def push_image(
     snapshot: Snapshot,
     name: str,
@@ -58,10 +72,11 @@ def push_image(
     now: float,
     serving: Collection[str],
     architecture: str = "",
+    origin: BuildOrigin | None = None,
 ) -> Plan:
     """Point a name at an image that a node has. Its other holders are chosen from the nodes in `serving`.
 
-    Raises InvalidReference, NotFound.
+    Without an `origin`, the name stays with the stack that owns it. Raises InvalidReference, NotFound.
     """
     name = name_of(name)
     id = pinned(name, digest)
@@ -70,13 +85,18 @@ def push_image(
         raise NotFound(f"no such node: {node_id}", remedy="Push the image on a manager of this cluster.")
     existing = snapshot.find(ClusterImage, id)
     image = existing or ClusterImage(id, name=name, digest=digest, size_bytes=size_bytes)
+    if origin is None:
+        origin = BuildOrigin((current_image(snapshot, name) or image).stack, image.inputs_digest, image.built_on)
     image = replace(
         image,
+        **origin._asdict(),
         keepers=_with_id(image.keepers, node_id),
         holders=_with_id(image.holders, node_id),
         pushed_at=now,
         former_since=0.0,
-        architecture=architecture if can_store(snapshot, "ClusterImage.architecture") else "",
+        architecture=architecture[:_ARCHITECTURE_LENGTH_MAX]
+        if can_store(snapshot, "ClusterImage.architecture")
+        else "",
     )
     image = _with_assigned_nodes(snapshot, image, _node_chooser(snapshot, serving))
     changes: list[Change] = [Create(image) if existing is None else Update(image)]
@@ -116,9 +136,12 @@ def confirm_image(snapshot: Snapshot, digest: str, node_id: str, *, has_it: bool
     return Plan(tuple(changes), why="an image holder has reported on its image")
 
 
-def remove_images(snapshot: Snapshot, text: str) -> Plan:
-    """Remove a name's current and former images. Raises NotFound, and FailedPrecondition while a service runs one."""
-    images = images_named(snapshot, text)
+def remove_images(snapshot: Snapshot, text: str, visible: Collection[ClusterImage] | None = None) -> Plan:
+    """Remove a name's current and former images, or those of them that are `visible` to the caller.
+
+    Raises NotFound, and FailedPrecondition while a service runs one.
+    """
+    images = images_named(snapshot, text) if visible is None else visible
     if not images:
         raise NotFound(f"the cluster stores no image {text}", remedy="`pyswarm image ls --cluster` lists them.")
     used = _images_in_use(snapshot, with_rollbacks=False)

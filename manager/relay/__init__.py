@@ -1,4 +1,4 @@
-"""Relay exec, attach, cp, top and port forwards between clients and agents. docs/reference/relay.md has the design.
+"""Relay exec, attach, cp, top, port forwards, builds and loads to agents. docs/reference/relay.md has the design.
 
 servicer.py     the gRPC handlers; the other modules are imported at the first call
 relay.py        the relaying manager's side of a call, from the request to the last output
@@ -7,4 +7,6 @@ budget.py       the token bucket that bounds the CPU time spent on relaying (pur
 authorizer.py   the leader's side: resolve, check, record, and invite the node
 targets.py      resolves a target to a task (pure)
 permissions.py  who may do what in a task, and the audit action (pure)
+images.py       the leader's side of a build or load: check it, locate base images, store the result
+build_nodes.py  chooses the node for a build or load (pure)
 """

@@ -4,17 +4,18 @@ The leader keeps no state about streams, so a change of leader leaves the open o
 """
 
 import asyncio
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.rules.container_choice import check_container_name
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.logs import LISTENING_SECONDS_MAX, LogBroker
+from pyswarm.manager.audit.operations import shorten
 from pyswarm.manager.audit.recorder import Recorder
 from pyswarm.manager.explain.explanation import task_name
 from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.relay.permissions import check_permitted, rule_of_request
+from pyswarm.manager.relay.permissions import audit_action_of, check_permitted, rule_of_request
 from pyswarm.manager.relay.targets import check_node_is_up, choose_task
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -23,6 +24,9 @@ from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import TaskSpec, container_names, named_containers
 from pyswarm.proto.v1 import logs_pb2
 from pyswarm.proto.v1 import relay_pb2 as pb
+
+if TYPE_CHECKING:
+    from pyswarm.manager.relay.images import RelayedImages
 
 _POLL_SECONDS: Final = 0.05
 
@@ -56,6 +60,18 @@ class Authorizer:
             await self._recorder.record(rule.audit_action, full_name)
         self._invite(node, stream_id, address)
         return relayed
+
+    async def authorize_image_operation(
+        self, stream_id: str, request: pb.RelayRequest, images: "RelayedImages"
+    ) -> pb.RelayedTask:
+        """Like `authorize`, for a build or load: the managers choose the node."""
+        address = self._relay_address()
+        await self._consensus.read_barrier()
+        chosen, stack = images.admit(request)
+        node = await self._connected_node(chosen.id)
+        await self._recorder.record(audit_action_of(request), shorten(",".join(request.build.request.tags)))
+        self._invite(node, stream_id, address)
+        return pb.RelayedTask(node_id=node.id, node_name=node_name(node), stack=stack)
 
     async def invite_node(self, stream_id: str, node_id: str) -> pb.RelayedTask:
         """Invite a node to a stream on this manager that concerns no task. The caller has checked the rights."""

@@ -38,6 +38,9 @@ _RULES: Final[Mapping[str, OperationRule]] = {
     "written_files": OperationRule(),
 }
 
+IMAGE_ACTIONS: Final[Mapping[str, str]] = {"build": "image.build", "load": "image.load"}
+"""The operations that concern no task, with their audit actions. images.py has their rules."""
+
 
 def rule_of_request(request: pb.RelayRequest) -> OperationRule:
     """Raises InvalidArgument for a request that can never work."""
@@ -58,7 +61,8 @@ def rule_of_request(request: pb.RelayRequest) -> OperationRule:
 
 def audit_action_of(request: pb.RelayRequest) -> str:
     """Return the action of a request that may be invalid; "" if it has none."""
-    return _RULES.get(request.WhichOneof("operation") or "", OperationRule()).audit_action
+    operation = request.WhichOneof("operation") or ""
+    return IMAGE_ACTIONS.get(operation) or _RULES.get(operation, OperationRule()).audit_action
 
 
 def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.RelayRequest) -> None:

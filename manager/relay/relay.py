@@ -183,6 +183,8 @@ class Relay:
         stream = await self.streams.claim(stream_id, "input")
         first = pb.RelayInput(request=stream.request)
         first.request.target, first.request.container = stream.task.task_id, stream.task.container
+        if first.request.HasField("build"):
+            first.request.build.stack = stream.task.stack
         yield first.SerializeToString()
         if stream.inputs is None:
             return

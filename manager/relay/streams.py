@@ -5,18 +5,21 @@ Three calls share a stream: the client's, and one from the agent for each direct
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
-from typing import Final, Literal
+from typing import Any, Final, Literal, TypeVar
 
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.rpc.identity import check_caller, current_caller
+from pyswarm.manager.relay.permissions import IMAGE_ACTIONS
 from pyswarm.proto.errors import NotFound, ResourceExhausted, SwarmError, Unavailable
 from pyswarm.proto.v1 import relay_pb2 as pb
 
 STREAMS_MAX: Final = 256
 STREAMS_PER_USER_MAX: Final = 64
+
+T = TypeVar("T")
 
 Direction = Literal["input", "output"]
 _DIRECTIONS: Final = 2
@@ -58,6 +61,10 @@ class Stream:
         """Raise if the client has lost its rights. Used in the agent's calls, where the current caller is the node."""
         self._client_context.run(check_caller)
 
+    async def run_as_client(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run `work` with the client's identity, from one of the agent's calls."""
+        return await asyncio.create_task(work, name="relay-as-client", context=self._client_context.copy())
+
     async def put_output(self, message: bytes) -> None:
         await self._outputs.put(message)
 
@@ -79,9 +86,11 @@ class Stream:
 
     def broken(self, cause: str = "its agent stopped or lost the connection") -> Unavailable:
         name = self.task.node_name
+        is_image_operation = self.request.WhichOneof("operation") in IMAGE_ACTIONS
+        advice = "Run the command again." if is_image_operation else "What you started may still be running."
         return Unavailable(
             f"the stream from node {name} broke: {cause}",
-            remedy=f"What you started may still be running. `pyswarm why {name}` shows the node's state.",
+            remedy=f"{advice} `pyswarm why {name}` shows the node's state.",
         )
 
 
@@ -116,6 +125,15 @@ class StreamTable:
         if stream is None:
             raise unknown_stream()
         await stream.claim(direction, current_caller().node_id)
+        return stream
+
+    def image_stream(self, stream_id: str) -> Stream:
+        """Return the open build or load of the calling node. Raises NotFound, as `claim` does."""
+        stream = self._streams.get(stream_id)
+        if stream is None or stream.is_closed.is_set() or stream.task.node_id != current_caller().node_id:
+            raise unknown_stream()
+        if stream.request.WhichOneof("operation") not in IMAGE_ACTIONS:
+            raise unknown_stream()
         return stream
 
     def _check_limits(self, user_id: str) -> None:

@@ -10,7 +10,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
-from pyswarm.proto.errors import SwarmError, Unreachable
+from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.worker.image_peers.assigned_images import AssignedImages
@@ -64,6 +64,16 @@ class ImageDistribution:
             return await self._fetcher.fetch(reference, lambda: self._latest(assignment), pull, status)
         finally:
             self.assigned.awaited.discard(digest)
+
+    async def fetch_base_image(self, assignment: pb.AssignedImage) -> None:
+        """Get a cluster image onto this node for a build. Raises SwarmError."""
+
+        async def refuse_pull() -> None:
+            raise NotFound(f"{assignment.reference} is a cluster image, so no registry is asked for it")
+
+        await self._fetcher.fetch(
+            assignment.reference, lambda: assignment, refuse_pull, PullStatus(assignment.reference)
+        )
 
     def _latest(self, assignment: pb.AssignedImage) -> pb.AssignedImage:
         latest = self.assigned.images.get(assignment.id, assignment)

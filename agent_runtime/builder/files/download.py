@@ -11,6 +11,7 @@ from pathlib import Path
 import aiohttp
 from yarl import URL
 
+from pyswarm.agent_runtime.builder.files.address_guard import check_connection
 from pyswarm.agent_runtime.image.layers.tar_reader import STREAM_BYTES_MAX
 from pyswarm.agent_runtime.image.registry.transport import STALL_SECONDS, HttpTransport
 from pyswarm.agent_runtime.threads import run_to_completion
@@ -20,14 +21,14 @@ from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 _CHUNK_BYTES = 1 << 20
 
 
-async def download(web: HttpTransport, address: str, file: Path, etag_file: Path) -> None:
+async def download(web: HttpTransport, address: str, file: Path, etag_file: Path, *, is_confined: bool = False) -> None:
     """Download a URL to `file`, with mode 0600. `etag_file` stores its ETag. Raises NotFound, Unavailable, OSError."""
     safe_url, headers = without_login(address), {"Accept-Encoding": "identity"}
     if file.exists() and etag_file.exists():
         headers["If-None-Match"] = etag_file.read_text()
     try:
         async with (
-            web.session() as session,
+            web.session(check_connection if is_confined else None) as session,
             web.request(session, "GET", str(URL(address)), headers=headers) as response,
         ):
             if response.status == 304 and "If-None-Match" in headers:

@@ -12,13 +12,14 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from pyswarm.agent_runtime.builder.files.address_guard import git_confinement
 from pyswarm.agent_runtime.builder.files.trees import chown_to_root
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.submounts import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel.syscalls import mount
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.common.dockerfile.urls import Repository
+from pyswarm.common.dockerfile.urls import Repository, is_web_address
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Unavailable
 
 NOBODY = 65534
@@ -52,9 +53,19 @@ class Git:
         self._remote, self._ref = repository.remote, repository.ref or "HEAD"
         self._home = home
         self._login = login
+        self._options: list[str] = []
+        self._environment = dict(_ENVIRONMENT)
         self.tag = ""
         """Full name of the tag through which `commit` was resolved."""
         os.chown(home, NOBODY, NOBODY)
+
+    async def confine(self) -> None:
+        """Allow only the remote's own host, and only if it is not the node's. Raises SwarmError."""
+        self._options, ssh_options = await git_confinement(self._remote)
+        is_web = is_web_address(self._remote)
+        self._environment["GIT_ALLOW_PROTOCOL"] = "http:https" if is_web else "ssh"
+        self._environment["GIT_SSH_COMMAND"] += ssh_options
+        self._environment |= {"no_proxy": "", "NO_PROXY": ""}  # a listed host would bypass the refusing proxy
 
     async def commit(self) -> str:
         """Resolve the ref to a commit. Raises NotFound, Unavailable."""
@@ -110,8 +121,8 @@ class Git:
         streams = [(os.POSIX_SPAWN_DUP2, stdout, 1), (os.POSIX_SPAWN_DUP2, stderr, 2)]
         return os.posix_spawnp(
             _DROP_PRIVILEGES[0],
-            [*_DROP_PRIVILEGES, "git", *args],
-            {**inherited, **_ENVIRONMENT, **self._login},
+            [*_DROP_PRIVILEGES, "git", *self._options, *args],
+            {**inherited, **self._environment, **self._login},
             file_actions=[(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0), *streams],
             setsid=True,
             setsigmask=[],

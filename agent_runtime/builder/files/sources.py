@@ -173,7 +173,7 @@ class Sources:
                 and file.exists()
                 and await run_to_completion(partial(sha256_of, file), takes_long=True) == checksum
             ):
-                await download(self._web, address, file, cache / "tag")
+                await download(self._web, address, file, cache / "tag", is_confined=self._request.is_relayed)
                 if (
                     checksum
                     and (actual := await run_to_completion(partial(sha256_of, file), takes_long=True)) != checksum
@@ -190,6 +190,8 @@ class Sources:
         home.mkdir()
         remote, login = git_login.split_login(repository.remote)
         git = Git(replace(repository, remote=remote), home, login or await self._git_login(remote))
+        if self._request.is_relayed:
+            await git.confine()
         async with forwarded_agent(self._session, "default", home / AGENT, (NOBODY, NOBODY), 0o600):
             commit = await git.commit()
             if not commit.startswith(checksum):

@@ -9,7 +9,7 @@ import os
 import re
 import socket
 import ssl
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -72,9 +72,18 @@ class HttpTransport:
     def uses_plain_http(self, host: str) -> bool:
         return uses_plain_http(host, self._insecure)
 
-    def session(self) -> aiohttp.ClientSession:
-        """Return a session for `request`. The caller must close it."""
-        connector = aiohttp.TCPConnector(resolver=self._resolver, socket_factory=_keepalive_socket)
+    def session(self, check_connection: Callable[[str, int], None] | None = None) -> aiohttp.ClientSession:
+        """Return a session for `request`, which the caller must close.
+
+        `check_connection` gets the IP address and port of each connection, and raises OSError to prevent it.
+        """
+
+        def new_socket(address: Any) -> socket.socket:
+            if check_connection is not None:
+                check_connection(*address[4][:2])
+            return _keepalive_socket(address)
+
+        connector = aiohttp.TCPConnector(resolver=self._resolver, socket_factory=new_socket)
         # The reader of the body detects stalls. `connect` would also count the wait for other connections.
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
         return aiohttp.ClientSession(connector=connector, timeout=timeout, auto_decompress=False)

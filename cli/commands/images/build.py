@@ -29,7 +29,8 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
     cls=Command,
     help=(
         "Build an image from a Dockerfile. The context is a directory, a git repository, the URL of a tar "
-        "archive, or - for a tar archive or a Dockerfile on standard input."
+        "archive, or - for a tar archive or a Dockerfile on standard input. Through a context, a node builds "
+        "the image, and the cluster stores it."
     ),
 )
 @_repeatable("--add-host", "hosts", metavar="NAME=ADDRESS", help="Add a custom host-to-IP mapping")

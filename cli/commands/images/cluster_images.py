@@ -1,9 +1,9 @@
-"""`image push|ls|rm --cluster`: images stored in the cluster itself, which need no registry."""
+"""`image push|ls|rm --cluster`, and `image load` through a context: images stored in the cluster itself."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, BinaryIO
 
 import click
 
@@ -54,6 +54,16 @@ async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None
                 "to see the progress.",
             ) from error
     click.echo(image.reference)
+
+
+async def load_into_cluster(settings: Settings, archive: BinaryIO, *, quiet: bool) -> None:
+    from pyswarm.cli.client.remote_build import RemoteBuilder
+
+    settings.announce_context()
+    async with connect(settings) as client:
+        images = await RemoteBuilder(settings, client).load(archive)
+    for image in images if not quiet else ():
+        click.echo(f"Loaded image: {image.reference.partition('@')[0]}")
 
 
 async def cluster_images(settings: Settings) -> Sequence[pb.ClusterImageStatus]:

@@ -68,12 +68,17 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
     request, pushes = _request(options, outputs), options.push or any(out.pushes for out in outputs)
     if pushes and not request.tags:
         raise InvalidArgument("cannot push an image without a tag", remedy="Add --tag REGISTRY/NAME.")
+    if settings.is_remote:
+        _check_remote_options(options, request, outputs)
     inputs = _collect_inputs(options, request)
     display = BuildDisplay("quiet" if options.quiet else options.progress)
     with ExitStack() as files:
         archives = {out: files.enter_context(_archive(out)) for out in outputs if out.destination}
         file_archives = [archive for out, archive in archives.items() if out.kind != "docker"]
-        result = run(_build(settings, request, inputs, display, file_archives))
+        if settings.is_remote:
+            result = run(_build_in_cluster(settings, request, inputs, display))
+        else:
+            result = run(_build(settings, request, inputs, display, file_archives))
         for output, archive in archives.items():
             if output.kind == "local":
                 _unpack(archive, Path(output.destination))
@@ -91,6 +96,24 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
         )
     if options.quiet and result.image_id and all(out.destination != "-" for out in outputs):
         click.echo(result.image_id)
+
+
+def _check_remote_options(options: BuildOptions, request: pb.BuildRequest, outputs: Sequence[flags.Output]) -> None:
+    used = {
+        "--push": options.push or any(out.pushes for out in outputs),
+        "--output": any(out.destination for out in outputs) or request.no_image,
+        f"--network {options.network}": options.network not in ("default", "none"),
+    }
+    if option := next((option for option, is_used in used.items() if is_used), ""):
+        raise InvalidArgument(
+            f"{option} cannot be used for a build through a manager, which stores its image in the cluster",
+            remedy="Leave it out: services can use the image by its name. Or run the build on a node.",
+        )
+    if not request.tags:
+        raise InvalidArgument(
+            "a build through a manager stores its image in the cluster, and needs a name for it",
+            remedy="Add --tag STACK_NAME.",
+        )
 
 
 def _archive(output: flags.Output) -> AbstractContextManager[IO[bytes]]:
@@ -196,6 +219,21 @@ async def _build(
             display.update(output)
 
     return await display.follow(build_image(settings, request, inputs, on_output))
+
+
+async def _build_in_cluster(
+    settings: Settings, request: pb.BuildRequest, inputs: Offered, display: BuildDisplay
+) -> pb.BuildResult:
+    from pyswarm.cli.client.control import connect
+    from pyswarm.cli.client.remote_build import RemoteBuilder
+
+    settings.announce_context()
+    async with connect(settings) as client:
+        built = await display.follow(RemoteBuilder(settings, client).build(request, inputs, display.update))
+    if display.mode != "quiet":
+        display.echo([f"built on {built.node_name} and stored in the cluster: {i.reference}" for i in built.images])
+    built.result.names[:] = [image.reference.partition("@")[0] for image in built.images]
+    return built.result
 
 
 async def _save(settings: Settings, result: pb.BuildResult, archive: IO[bytes]) -> None:

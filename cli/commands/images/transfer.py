@@ -76,7 +76,11 @@ def push(settings: Settings, cluster: bool, all_tags: bool, quiet: bool, compres
 
 
 @click.command(
-    cls=Command, help="Load images from a tar archive or STDIN (an OCI layout, or the output of `docker save`)."
+    cls=Command,
+    help=(
+        "Load images from a tar archive or STDIN (an OCI layout, or the output of `docker save`). Through a "
+        "context, the cluster stores them."
+    ),
 )
 @click.option("-i", "--input", "file", metavar="FILE", help="Read from a tar archive file, instead of STDIN")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress the load output")
@@ -89,6 +93,11 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
     if file is None and sys.stdin.isatty():
         raise InvalidArgument("nothing to load", remedy="Use -i FILE, or redirect an archive to standard input.")
     with nullcontext(sys.stdin.buffer) if file is None else Path(file).open("rb") as archive:
+        if settings.is_remote:
+            from pyswarm.cli.commands.images.cluster_images import load_into_cluster
+
+            run(load_into_cluster(settings, archive, quiet=quiet))
+            return
         loaded, lone_tags = run(load_from(archive))
     for loaded_image in loaded if not quiet else ():
         for name in loaded_image.references or ():

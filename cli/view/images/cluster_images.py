@@ -36,6 +36,7 @@ def _row(image: pb.ClusterImageStatus, now: float, full_digest: bool) -> Row:
         "PushedAt": rfc3339_micros(image.pushed_at),
         "PushedSince": ago(image.pushed_at, now),
         "Size": size(image.size_bytes),
+        "Stack": image.stack,
         "Keepers": ", ".join(map(_holder_text, image.keepers)),
     }
 

@@ -6,7 +6,7 @@ ticket.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -72,6 +72,19 @@ class ImageWatch:
     @property
     def serving(self) -> list[str]:
         return [session.node_id for session in self._sessions.values() if session.port]
+
+    @property
+    def not_serving(self) -> set[str]:
+        """The connected nodes from which others cannot fetch images."""
+        return {session.node_id for session in self._sessions.values() if not session.port}
+
+    def assignment_of(self, image: ClusterImage, node_id: str) -> pb.AssignedImage:
+        """Return what a node needs to fetch a cluster image once, without retaining it."""
+        snapshot = self._store.view
+        assignment = pb.AssignedImage(id=image.digest, reference=image.id, is_of_cluster=True)
+        holders = [id for id in image.holders if id != node_id and is_up(snapshot.node(id))]
+        self._add_access(assignment, snapshot, node_id, dict.fromkeys(holders, True))
+        return assignment
 
     def recheck_holders(self) -> None:
         if self._store.view.count("image"):
@@ -144,23 +157,28 @@ class ImageWatch:
             id for image in cluster_images for id in image.holders if id != session.node_id and is_up(snapshot.node(id))
         ]
         # Always include one image holder: there may be no registry to fall back on.
-        for node_id in dict.fromkeys((*assigned[: SOURCES_MAX - 1], *holders, *assigned)):
-            node, source = snapshot.node(node_id), self._sessions.get(node_id)
-            if node is not None and source is not None and source.port and len(assignment.sources) < SOURCES_MAX:
-                assignment.sources.add(
-                    node_id=node_id,
-                    name=node.description.hostname or node_id,
-                    host=node.status.addr,
-                    port=source.port,
-                    is_new=node_id in holders or not tree.has_it(node_id),
-                )
+        source_ids = (*assigned[: SOURCES_MAX - 1], *holders, *assigned)
+        sources = {id: id in holders or not tree.has_it(id) for id in source_ids}
+        self._add_access(assignment, snapshot, session.node_id, sources)
         assignment.is_of_cluster = bool(cluster_images)
-        assert snapshot.cluster is not None, "a node implies a cluster"
-        ticket = sign_ticket(snapshot.cluster.root_ca, digest, session.node_id, now=self._clock.now())
-        assignment.ticket.CopyFrom(ticket)
         self._fetching.add(session)
         self._has_fetching.set()
         return assignment
+
+    def _add_access(
+        self, assignment: pb.AssignedImage, snapshot: Snapshot, reader_id: str, sources: Mapping[str, bool]
+    ) -> None:
+        """Add a ticket and the first sources that serve images. `sources` maps node ids to `ImageSource.is_new`."""
+        for node_id, is_new in sources.items():
+            node, source = snapshot.node(node_id), self._sessions.get(node_id)
+            if node is not None and source is not None and source.port and len(assignment.sources) < SOURCES_MAX:
+                name = node.description.hostname or node_id
+                assignment.sources.add(
+                    node_id=node_id, name=name, host=node.status.addr, port=source.port, is_new=is_new
+                )
+        assert snapshot.cluster is not None, "a node implies a cluster"
+        ticket = sign_ticket(snapshot.cluster.root_ca, assignment.id, reader_id, now=self._clock.now())
+        assignment.ticket.CopyFrom(ticket)
 
     def _tree(self, session: ImageSession, digest: str) -> SourceTree:
         key = digest, session.architecture

@@ -1,4 +1,4 @@
-"""The agent's side of relayed streams: exec, attach, cp, top and port forwards for clients of a manager.
+"""The agent's side of relayed streams: exec, attach, cp, top, port forwards, builds and loads for clients of a manager.
 
 The node opens no port: it dials the manager that the leader names. docs/reference/relay.md has the design.
 
@@ -6,5 +6,6 @@ The node opens no port: it dials the manager that the leader names. docs/referen
     stream.py       the two calls of one stream, and its end marker
     outbox.py       combines waiting output into larger messages
     operations.py   maps a request to the runtime's calls
+    builds.py       builds and loads images for the cluster, and confines the client's request
     connections.py  one TCP connection of a port forward, inside the task's network namespace
 """

@@ -7,7 +7,8 @@ session either, and so survive a change of leader.
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
 import grpc.aio
 
@@ -15,6 +16,9 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.tls import Certificates, Source, certificates_of, channel_credentials
 from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
+
+if TYPE_CHECKING:
+    from pyswarm.worker.agent.relay.builds import FetchImage, ImageOperations
 
 log = get_logger(__name__)
 
@@ -34,10 +38,37 @@ class _Connection:
     was_used: bool = True
 
 
+@dataclass(frozen=True)
+class BuildSupport:
+    """What builds need besides the runtime: the worker's socket for a network, and base images from other nodes."""
+
+    worker_socket: Path
+    fetch_image: "FetchImage"
+
+    def operations(self, runtime: grpc.aio.Channel, manager: grpc.aio.Channel, stream_id: str) -> "ImageOperations":
+        from pyswarm.worker.agent.relay.builds import ImageOperations
+
+        return ImageOperations(
+            runtime=runtime,
+            manager=manager,
+            stream_id=stream_id,
+            worker_socket=self.worker_socket,
+            fetch_image=self.fetch_image,
+        )
+
+
 class RelayDialer:
     """`runtime` is a channel to the runtime. `allows_privileged` is the node policy's `privileged`."""
 
-    def __init__(self, certificates: Source, *, runtime: grpc.aio.Channel, allows_privileged: bool) -> None:
+    def __init__(
+        self,
+        certificates: Source,
+        *,
+        runtime: grpc.aio.Channel,
+        allows_privileged: bool,
+        builds: BuildSupport | None = None,
+    ) -> None:
+        self._builds = builds
         self._certificates = certificates
         self._runtime = runtime
         self._allows_privileged = allows_privileged
@@ -77,8 +108,12 @@ class RelayDialer:
             channel = open_channel(address, channel_credentials(lambda: certificates))
             connection = self._connections[key] = _Connection(channel)
             group.create_task(self._close_when_idle(key, connection), name="relay-connection")
+        builds = self._builds
         operations = Operations(
-            self._runtime, allows_privileged=self._allows_privileged, open_stream=partial(self.invite, address)
+            self._runtime,
+            allows_privileged=self._allows_privileged,
+            open_stream=partial(self.invite, address),
+            images=partial(builds.operations, self._runtime, connection.channel, stream_id) if builds else None,
         )
         connection.open_streams += 1
         try:

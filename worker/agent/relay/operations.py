@@ -5,7 +5,7 @@ accessible only to root on the node.
 """
 
 from collections.abc import AsyncIterator, Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import grpc.aio
 
@@ -16,6 +16,9 @@ from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 from pyswarm.worker.agent.relay.connections import forward_connection
 from pyswarm.worker.agent.relay.outbox import Outbox
 from pyswarm.worker.agent.tasks.members import companion_id
+
+if TYPE_CHECKING:
+    from pyswarm.worker.agent.relay.builds import ImageOperations
 
 _FOREVER_SECONDS: Final = 10.0 * 365 * 86400
 """Stands for "no timeout", because a unary call without a deadline would get the default one."""
@@ -29,12 +32,18 @@ class Operations:
     """`open_stream` opens another relayed stream to the same manager, given the stream's id."""
 
     def __init__(
-        self, runtime: grpc.aio.Channel, *, allows_privileged: bool, open_stream: Callable[[str], None]
+        self,
+        runtime: grpc.aio.Channel,
+        *,
+        allows_privileged: bool,
+        open_stream: Callable[[str], None],
+        images: "Callable[[], ImageOperations] | None" = None,
     ) -> None:
         self._runtime = runtime
         self._stub = runtime_pb2_grpc.RuntimeStub(runtime)
         self._allows_privileged = allows_privileged
         self._open_stream = open_stream
+        self._images = images
 
     async def perform(self, request: pb.RelayRequest, inputs: Inputs, outbox: Outbox) -> None:
         """Return when the operation is complete. Raises SwarmError."""
@@ -43,6 +52,12 @@ class Operations:
             from pyswarm.worker.agent.node_storage import answer_storage_query
 
             await outbox.put_data("data", await answer_storage_query(self._runtime, request.storage_query))
+            return
+        if operation == "build" and self._images is not None:
+            await self._images().build(request.build, inputs, outbox)
+            return
+        if operation == "load" and self._images is not None:
+            await self._images().load(inputs, outbox)
             return
         container = await self._running_container(request.target, request.container)
         match operation:

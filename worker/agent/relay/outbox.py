@@ -61,7 +61,7 @@ class Outbox:
         self._has_room.set()
         first = self._queue.popleft()
         if not isinstance(first, tuple):
-            return first
+            return self._with_queued_build_outputs(first) if first.HasField("build") else first
         field, parts, size = first[0], [first[1]], len(first[1])
         while self._queue and isinstance(item := self._queue[0], tuple):
             if item[0] != field or size + len(item[1]) > CHUNK_BYTES:
@@ -71,6 +71,15 @@ class Outbox:
             size += len(item[1])
         self._queued_bytes -= size
         return _data_message(field, b"".join(parts))
+
+    def _with_queued_build_outputs(self, batch: pb.RelayOutput) -> pb.RelayOutput:
+        size = batch.ByteSize()
+        while self._queue and not isinstance(item := self._queue[0], tuple) and item.HasField("build"):
+            if (size := size + item.ByteSize()) > CHUNK_BYTES:
+                break
+            batch.MergeFrom(item)
+            self._queue.popleft()
+        return batch
 
 
 def _data_message(field: str, data: bytes) -> pb.RelayOutput:
