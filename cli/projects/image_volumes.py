@@ -4,10 +4,8 @@ Each becomes an exclusive `local` volume of one replica, which the scheduler, mo
 A service whose images declare none gets no mount, and so stays free to move and to update start-first.
 """
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from hashlib import sha256
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,6 +15,7 @@ from pyswarm.cli.client.node_storage import CONCURRENT_QUERIES
 from pyswarm.cli.client.stack_volumes import image_volumes_on_nodes
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.projects.mounts.volume_names import replica_volume_name
 from pyswarm.common.clients.stored_logins import StoredLogins
 from pyswarm.common.dedicated_task import run_together
 from pyswarm.common.printable import escape_message
@@ -25,7 +24,8 @@ from pyswarm.common.specs.image_volumes import uncovered_targets
 from pyswarm.common.specs.volume_options import is_cluster_mount
 from pyswarm.common.values.image_reference import parse_reference, pinned, without_digest
 from pyswarm.proto.errors import NotFound, SwarmError
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, container_images_of
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, VolumeSpec, container_images_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2
 
@@ -82,6 +82,7 @@ async def with_image_volumes(
 def add_image_volumes(spec: ServiceSpec, declared: DeclaredPaths, deployed: ServiceSpec | None) -> ServiceSpec:
     """Return the spec with its images' volumes (pure). If an image is unknown, its container keeps those it has."""
     previous = {} if deployed is None else _containers(deployed)
+    volume = VolumeSpec(labels={STACK_LABEL: spec.labels[STACK_LABEL]})
 
     def with_volumes(name: str, container: ContainerSpec) -> ContainerSpec:
         paths = declared.get(container.image)
@@ -92,7 +93,7 @@ def add_image_volumes(spec: ServiceSpec, declared: DeclaredPaths, deployed: Serv
             mounted=[mount.target for mount in container.mounts],
             cluster_mounted=[mount.target for mount in container.mounts if is_cluster_mount(mount)],
         )
-        mounts = [Mount(MountType.VOLUME, _volume_name(spec, name, path), path, exclusive=True) for path in targets]
+        mounts = [Mount(MountType.VOLUME, _volume_name(spec, name, path), path, volume=volume, exclusive=True) for path in targets]
         return replace(container, mounts=(*container.mounts, *mounts))
 
     template = spec.task_template
@@ -104,10 +105,7 @@ def add_image_volumes(spec: ServiceSpec, declared: DeclaredPaths, deployed: Serv
 
 
 def _volume_name(spec: ServiceSpec, container: str, target: str) -> str:
-    """Return a name such as `shop_db-data-0a1b2c3d-{{.Task.Slot}}`. Deployed data is found by it: never change it."""
-    last_part = re.sub(r"[^A-Za-z0-9_.]", "_", target.rpartition("/")[2])[:32]
-    digest = sha256(f"{container}:{target}".encode()).hexdigest()[:8]
-    return f"{spec.name}-{last_part}-{digest}" + ("" if spec.mode.is_per_node else "-{{.Task.Slot}}")
+    return replica_volume_name(spec.name, container, target, is_per_node=spec.mode.is_per_node)
 
 
 def _containers(spec: ServiceSpec) -> dict[str, ContainerSpec]:
