@@ -6,6 +6,7 @@ from pyswarm.cli.compose.parse import StackFile
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.networking import with_compose_networking
 from pyswarm.cli.projects.builds import ImageBuild, with_builds
+from pyswarm.cli.projects.external_volumes import with_volume_labels
 from pyswarm.cli.projects.loading import parse_project
 from pyswarm.cli.projects.mounts import DeployedMounts, MountPlan, inspect_sources, plan_mounts
 
@@ -27,5 +28,5 @@ def translate_project(project: Project, deployed: DeployedMounts, *, start_empty
     """
     project, builds = with_builds(project)
     mounts = plan_mounts(project, inspect_sources(project), deployed, start_empty=start_empty)
-    project = with_compose_networking(mounts.project)
+    project = with_compose_networking(with_volume_labels(mounts.project))
     return Translation(project, parse_project(project), builds, mounts)
