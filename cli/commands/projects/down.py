@@ -16,7 +16,7 @@ from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import echo_changes
 from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.projects.external_volumes import without_external
+from pyswarm.cli.projects.external_volumes import declared_names, without_external
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.takeover import PROJECT_LABEL
 from pyswarm.cli.records import ServiceRow
@@ -114,7 +114,7 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
             for image in await remove_stack_images(client, stack):
                 click.echo(f"Removing image {image}")
         if removal.volumes:
-            await _remove_volumes(client, stack, volumes)
+            await _remove_volumes(client, stack, volumes, declared_names(project) if project else set())
         elif volumes:
             click.echo("Data is kept, and the next `pyswarm up` uses it again:")
             for volume in volumes:
@@ -164,11 +164,13 @@ async def _remove_services(client: ControlClient, stack: str, rows: Sequence[Ser
     await wait_until_stopped(client, [task.id for task in tasks], notify=echo_stderr)
 
 
-async def _remove_volumes(client: ControlClient, stack: str, volumes: Sequence[StackVolume]) -> None:
+async def _remove_volumes(client: ControlClient, stack: str, volumes: Sequence[StackVolume], declared: set[str]) -> None:
     problems = []
-    for result in await remove_stack_volumes(client, stack, volumes) if volumes else ():
+    for result in await remove_stack_volumes(client, stack, volumes, declared=declared) if volumes else ():
         if result.error:
             problems.append(f"failed to delete {_describe(result.volume)}: {result.error}")
+        elif result.is_spared:
+            click.echo(f"Kept {_describe(result.volume)}: the project did not create it")
         else:
             click.echo(f"Deleted {_describe(result.volume)}")
         echo_warnings([result.note] if result.note else [])
