@@ -1,6 +1,5 @@
 """What `plan_mounts` needs to know about the cluster, and what it returns."""
 
-from collections.abc import Mapping
 from enum import StrEnum
 
 from msgspec import Struct
@@ -11,12 +10,12 @@ from pyswarm.proto.model.spec import Mount
 
 
 class DeployedMounts(Struct, frozen=True):
-    """`volumes` are the stack's volumes that exist on a node, also after `down`. `mounts` has, by volume name, a mount
-    of each volume that a deployed service uses; such a volume may not exist yet.
+    """`volumes` are the stack's volumes that exist on a node, also after `down`. `mounts` are the deployed
+    services' mounts of named volumes; such a volume may not exist yet.
     """
 
     volumes: frozenset[str] = frozenset()
-    mounts: Mapping[str, Mount] = {}
+    mounts: tuple[Mount, ...] = ()
 
 
 class MountKind(StrEnum):

@@ -1,10 +1,285 @@
-"""Rewrite a project's mounts (pure)."""
+"""Rewrite a project's mounts, and describe each of them for the plan (pure)."""
 
+from collections.abc import Iterator, Mapping
+
+from msgspec.structs import replace
+
+from pyswarm.cli.compose.containers.companions import map_container_tables
+from pyswarm.cli.compose.containers.mounts import SEED_KEY, WRITABLE_KEY
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
+from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.projects.mounts.model import DeployedMounts, MountPlan
-from pyswarm.cli.projects.mounts.sources import Sources
+from pyswarm.cli.compose.project.trees import table_node, text_node, with_entries, without_keys
+from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, SINGLE_NODE_KEY
+from pyswarm.cli.projects.builds import ImageBuild
+from pyswarm.cli.projects.mounts import file_names as names
+from pyswarm.cli.projects.mounts.contents import Sources
+from pyswarm.cli.projects.mounts.declarations import OVERRIDE_KEY, DeclaredMount, Syntax, read_declarations
+from pyswarm.cli.projects.mounts.file_images import ShippedImage, file_name_in, images_for, seed_of, shipment_of
+from pyswarm.cli.projects.mounts.layout import DataVolume, lay_out, location_of, override_remedy
+from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind, MountPlan, MountRow, Upload
+from pyswarm.cli.projects.mounts.paths import display_path, path_below
+from pyswarm.cli.projects.mounts.volume_names import SLOT, replica_volume_name
+from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL
+from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.common.values.object_name import stack_service_name
+
+_SEED_DIGEST_LABEL = "com.pyswarm.volume.seed-digest"
+"""`Source.digest` at the time when a volume was first deployed."""
+_OMITTED_SHOWN = 3
+
+_Value = str | bool | Mapping[str, "_Value"]
 
 
-def plan_mounts(project: Project, sources: Sources, deployed: DeployedMounts, *, start_empty: bool = False) -> MountPlan:
+def plan_mounts(
+    project: Project, sources: Sources, deployed: DeployedMounts, *, start_empty: bool = False
+) -> MountPlan:
     """With `start_empty`, new volumes get only what git tracks, and there are no uploads. Raises InvalidStackFile."""
-    return MountPlan(project)
+    return _Rewriter(project, sources, deployed, start_empty=start_empty).run()
+
+
+class _Rewriter:
+    def __init__(self, project: Project, sources: Sources, deployed: DeployedMounts, *, start_empty: bool) -> None:
+        self._project = project
+        self._sources = sources
+        self._deployed = deployed
+        self._start_empty = start_empty
+        self._declarations = read_declarations(project, sources.paths)
+        self._layout = lay_out(project.name, self._declarations, sources, deployed)
+        self._declared_volumes = Section(project.tree, "").section("volumes")
+        self._by_container: dict[str, list[DeclaredMount]] = {}
+        for mount in self._declarations.mounts:
+            self._by_container.setdefault(mount.container.path, []).append(mount)
+        self._shipments = {
+            path: shipment_of(
+                sources.by_path[path], self._layout, sources, self._masked_paths(path), mounts[0].node.location
+            )
+            for path, mounts in self._layout.mounts.items()
+            if self._layout.decisions[path].kind is MountKind.FILES
+        }
+        self._builds: dict[str, ImageBuild] = {}
+        self._new_volumes: dict[str, Node] = {}
+        self._seeds: dict[str, tuple[str, str]] = {}
+        """For each data volume, its seed image and what the plan says about its content."""
+        self._rows: list[MountRow] = []
+        self._uploads: list[Upload] = []
+        self._warnings = Warnings()
+
+    def run(self) -> MountPlan:
+        tree = map_container_tables(self._project.tree, self._rewrite_container)
+        if volumes := self._top_level_volumes():
+            tree = with_entries(tree, {"volumes": with_entries(self._declared_volumes.table, volumes)})
+        replaced = {mount.volume_key for mount in self._declarations.mounts if mount.volume_key}
+        if replaced and isinstance(table := tree.entries["volumes"], Table):
+            tree = with_entries(tree, {"volumes": without_keys(table, replaced)})
+        for path, location in self._declarations.override_locations.items():
+            if path not in self._layout.decisions and not path.startswith("/") and not self._project.inactive_services:
+                self._warnings.ignore(location, f"{OVERRIDE_KEY} for {display_path(path)}", "no service mounts it")
+        project = replace(self._project, tree=tree, warnings=(*self._project.warnings, *self._warnings.lines()))
+        return MountPlan(project, tuple(self._builds.values()), tuple(self._rows), tuple(self._uploads))
+
+    def _masked_paths(self, path: str) -> set[str]:
+        """Return the paths in a source over which every container that mounts it has a volume or a tmpfs."""
+        masks = [
+            {
+                relative
+                for other in self._by_container[mount.container.path]
+                if not other.path and (relative := path_below(other.target, mount.target))
+            }
+            for mount in self._layout.mounts[path]
+        ]
+        return set.intersection(*masks)
+
+    def _rewrite_container(self, section: Section) -> Table:
+        mounts = self._by_container.get(section.path, [])
+        if not mounts:
+            return section.table
+        shipped = [mount for mount in mounts if mount.path in self._shipments]
+        images = images_for(self._project.name, shipped, self._shipments, self._sources.directory)
+        items: list[Node] = []
+        for mount in mounts:
+            items.append(self._rewrite_mount(mount, images))
+            items += self._nested_data(mount)
+        return with_entries(
+            section.table, {"volumes": Sequence(tuple(items), section.table.entries["volumes"].location)}
+        )
+
+    def _rewrite_mount(self, mount: DeclaredMount, images: Mapping[str, ShippedImage]) -> Node:
+        if mount.path in images:
+            return self._files_mount(mount, images[mount.path])
+        if mount.path in self._layout.data:
+            return self._data_mount(mount, mount.path, mount.target)
+        if mount.syntax is Syntax.ANONYMOUS:
+            return self._anonymous_mount(mount)
+        if mount.syntax is Syntax.NAMED:
+            reason = "on one node" if self._is_single_node(mount.source) else "as declared"
+            self._add_row(mount, MountKind.VOLUME, reason, self._volume_name(mount.source))
+        elif mount.syntax is Syntax.BIND:
+            source = self._sources.paths.absolute(mount.path) if mount.path else mount.source
+            self._add_row(mount, MountKind.HOST, f"{source} on the node that runs the task; nothing is uploaded")
+            if mount.volume_key:
+                return _mount_node(mount, {"type": "bind", "source": source})
+        return mount.node
+
+    def _files_mount(self, mount: DeclaredMount, image: ShippedImage) -> Node:
+        self._builds.setdefault(image.build.name, image.build)
+        shipment, reason = self._shipments[mount.path], self._layout.decisions[mount.path].reason
+        if shipment.omitted:
+            more = len(shipment.omitted) - _OMITTED_SHOWN
+            reason += f"; without {', '.join(shipment.omitted[:_OMITTED_SHOWN])}" + f" and {more} more" * (more > 0)
+        if mount.is_writable and len({other.container.path for other in self._layout.mounts[mount.path]}) > 1:
+            reason += "; other services do not see what it writes"
+        if mount.path.startswith("~") and shipment.source.content:
+            predicate = "is uploaded from your home directory to the cluster"
+            self._warnings.add(mount.node.location, mount.path, predicate)
+        self._add_row(mount, MountKind.FILES, reason, image.build.name)
+        entries: dict[str, _Value] = {"type": "image", "source": image.build.name, "image": {"subpath": image.subpath}}
+        return _mount_node(mount, {**entries, WRITABLE_KEY: not mount.read_only})
+
+    def _nested_data(self, mount: DeclaredMount) -> Iterator[Node]:
+        """Yield mounts for the data that lies inside a mount's source but is not in its image or volume."""
+        is_shipped, paths = mount.path in self._shipments, self._sources.paths
+        if not is_shipped and mount.path not in self._layout.data:
+            return
+        inner_targets = [
+            o.target for o in self._by_container[mount.container.path] if path_below(o.target, mount.target)
+        ]
+        for path, location in sorted(self._layout.data.items()):
+            if not (relative := paths.below(path, mount.path)):
+                continue
+            target = f"{mount.target.rstrip('/')}/{relative}"
+            is_included = location.subpath and (not is_shipped or paths.below(location.volume.path, mount.path))
+            is_hidden = any(target == other or path_below(target, other) for other in inner_targets)
+            if not is_included and not is_hidden and not (is_shipped and self._is_private(path)):
+                yield self._data_mount(mount, path, target)
+
+    def _is_private(self, path: str) -> bool:
+        """Whether data is a server's database or logs, which must not tie `.:/app` to that server's node."""
+        targets = [mount.target for mount in self._layout.mounts.get(path, ())]
+        return bool(targets) and all(names.is_database_target(t) or t.startswith("/var/log") for t in targets)
+
+    def _data_mount(self, mount: DeclaredMount, path: str, target: str) -> Node:
+        location = self._layout.data[path]
+        volume = location.volume
+        if volume.name not in self._seeds:
+            self._declare_data_volume(volume)
+        seed, content = self._seeds[volume.name]
+        mount = replace(mount, source=display_path(path), target=target) if path != mount.path else mount
+        is_single_node = not mount.container.is_global
+        reason = f"{self._layout.decisions[path].reason}; {content}" + "; a copy on each node" * (not is_single_node)
+        self._add_row(mount, MountKind.DATA, reason, volume.name)
+        options: dict[str, _Value] = {
+            # A bind mount hides what the image has at its target.
+            "nocopy": True,
+            "subpath": file_name_in(volume) if volume.is_file else location.subpath,
+            "create_subpath": bool(location.subpath) and not location.is_file,
+        }
+        entries: dict[str, _Value] = {"type": "volume", "source": volume.name, "volume": options, SEED_KEY: seed}
+        return _mount_node(mount, {**entries, SINGLE_NODE_KEY: is_single_node, EXCLUSIVE_KEY: mount.is_exclusive})
+
+    def _declare_data_volume(self, volume: DataVolume) -> None:
+        source, at = self._sources.by_path.get(volume.path), location_of(volume.path, self._declarations)
+        digest = source.digest if source else ""
+        deployed = next((mount for mount in self._deployed.mounts if mount.source == volume.name), None)
+        if volume.name in self._deployed.volumes:
+            # A volume is listed as soon as its first task is assigned, and that task may still need the seed.
+            self._seeds[volume.name] = deployed.seed_image if deployed else "", "exists, local files are not copied"
+            first_digest = (
+                deployed.volume.labels.get(_SEED_DIGEST_LABEL, "") if deployed and deployed.volume else digest
+            )
+            if digest not in ("", first_digest):
+                self._warn_of_changed_seed(volume, at)
+            digest = first_digest
+        elif seed := seed_of(
+            self._project.name, volume, self._layout, self._sources, at, start_empty=self._start_empty
+        ):
+            self._builds[seed.build.name] = seed.build
+            self._uploads += [seed.upload] if seed.upload else []
+            self._seeds[volume.name] = (
+                seed.build.name,
+                "starts empty" if seed.is_empty else "local files are copied once",
+            )
+        else:
+            self._seeds[volume.name] = "", "starts empty"
+        self._declare_volume(volume.name, at, {OWNER_LABEL: OWNER_CONTAINER, _SEED_DIGEST_LABEL: digest})
+
+    def _warn_of_changed_seed(self, volume: DataVolume, at: FilePosition) -> None:
+        predicate = (
+            f"has changed, but the change is not deployed: it is data, and the volume {volume.name} is never "
+            "overwritten. Copy files with `pyswarm service cp`. If no service writes there, "
+            f"{override_remedy(volume.path, MountKind.FILES)}."
+        )
+        self._warnings.add(at, display_path(volume.path), predicate)
+
+    def _anonymous_mount(self, mount: DeclaredMount) -> Node:
+        container = mount.container
+        service = stack_service_name(self._project.name, container.service)
+        name = replica_volume_name(service, container.name, mount.target, is_per_node=container.is_global)
+        is_deployed = name.replace(SLOT, "1") in self._deployed.volumes or any(
+            deployed.source == name for deployed in self._deployed.mounts
+        )
+        neighbours = (other for other in self._by_container[container.path] if other.path in self._shipments)
+        is_in_source_tree = any(path_below(mount.target, other.target) for other in neighbours)
+        is_mask = not is_deployed and names.is_build_product(mount.target, is_in_source_tree=is_in_source_tree)
+        if mount.override is MountKind.FILES or (is_mask and mount.override is None):
+            self._add_row(mount, MountKind.TEMPORARY, "filled from the image for each task")
+            return mount.node
+        self._add_row(
+            mount, MountKind.DATA, f"one volume for each {'node' if container.is_global else 'replica'}", name
+        )
+        self._declare_volume(name, mount.node.location, {})
+        node = _mount_node(mount, {"type": "volume", "source": name, EXCLUSIVE_KEY: not mount.read_only})
+        return with_entries(mount.node, node.entries) if isinstance(mount.node, Table) else node
+
+    def _declare_volume(self, name: str, at: FilePosition, labels: Mapping[str, _Value]) -> None:
+        for key, location in self._declared_volumes.table.keys.items():
+            if name in (key, self._volume_name(key)):
+                message = f"volumes.{key}: the name {name} is needed for a mount of this project"
+                raise failure(location, message, "Remove the declaration, and mount the path or no source instead.")
+        self._new_volumes[name] = _node({"name": name, "labels": labels}, at)
+
+    def _volume_name(self, key: str) -> str:
+        volume = self._declared_volumes.section(key)
+        return volume.text("name") or (key if _is_external(volume) else f"{self._project.name}_{key}")
+
+    def _is_single_node(self, key: str) -> bool:
+        """Whether a declared volume is a plain local one, which the services that name it expect to share."""
+        volume = self._declared_volumes.section(key)
+        if volume.get(SINGLE_NODE_KEY) is not None:
+            return volume.flag(SINGLE_NODE_KEY)
+        is_plain = volume.text("driver") in ("", LOCAL) and not volume.pairs("driver_opts") and not _is_external(volume)
+        users = [m for m in self._declarations.mounts if m.syntax is Syntax.NAMED and m.source == key]
+        is_per_task = has_placeholder(volume.text("name")) or any(mount.container.is_global for mount in users)
+        return is_plain and bool(users) and not is_per_task
+
+    def _top_level_volumes(self) -> dict[str, Node]:
+        volumes = dict(self._new_volumes)
+        for key in filter(self._is_single_node, self._declared_volumes.table.entries):
+            table = self._declared_volumes.section(key).table
+            volumes[key] = with_entries(table, {SINGLE_NODE_KEY: Scalar("true", table.location)})
+        return volumes
+
+    def _add_row(self, mount: DeclaredMount, kind: MountKind, reason: str, name: str = "") -> None:
+        source = display_path(mount.path) if mount.path and mount.source.startswith("/") else mount.source
+        self._rows.append(MountRow(mount.container.service, source, mount.target, kind, reason, name, mount.read_only))
+
+
+def _is_external(volume: Section) -> bool:
+    return isinstance(volume.get("external"), Table) or volume.flag("external")
+
+
+def _mount_node(mount: DeclaredMount, entries: Mapping[str, _Value]) -> Table:
+    return _node({**entries, "target": mount.target, "read_only": mount.read_only}, mount.node.location)
+
+
+def _node(entries: Mapping[str, _Value], at: FilePosition) -> Table:
+    """Return a mapping without the values that are false or empty."""
+
+    def child(value: _Value) -> Node:
+        if isinstance(value, bool):
+            return Scalar("true", at)
+        return text_node(value, at) if isinstance(value, str) else _node(value, at)
+
+    return table_node({key: child(value) for key, value in entries.items() if value}, at)

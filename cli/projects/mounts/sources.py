@@ -1,13 +1,199 @@
-"""Read what the local sources of a project's mounts contain."""
+"""Read what the local sources of a project's mounts contain. `classification.py` decides what that means."""
 
-from msgspec import Struct
+import hashlib
+import os
+import re
+import stat
+from collections.abc import Iterator
+from fnmatch import translate
+from pathlib import Path
+
+from msgspec.structs import replace
 
 from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.projects.mounts import file_names as names
+from pyswarm.cli.projects.mounts.classification import embedded_data
+from pyswarm.cli.projects.mounts.contents import BYTES_MAX, FILES_MAX, Entry, FileType, Source, Sources, is_content
+from pyswarm.cli.projects.mounts.declarations import read_declarations
+from pyswarm.cli.projects.mounts.git_status import GitStatus, IgnoreState
+from pyswarm.cli.projects.mounts.model import MountKind
+from pyswarm.cli.projects.mounts.paths import ProjectPaths
 
-
-class Sources(Struct, frozen=True):
-    pass
+_NEVER_SHIPPED = re.compile("|".join(map(translate, names.NEVER_SHIPPED)))
+_EXPECTED_DATA = ("data", "uploads")
+_SQLITE_MAGIC = b"SQLite format 3\0"
+_HASHED_BYTES_MAX = 4 * 1024**2
+"""Beyond this, a source's digest covers only names and sizes. It serves for a warning, and every `up` computes it."""
 
 
 def inspect_sources(project: Project) -> Sources:
-    return Sources()
+    """Take a snapshot of the local paths that the project mounts. Raises InvalidStackFile."""
+    directory = Path(os.path.realpath(project.directory))
+    candidates = (project.directory, str(directory), project.environment.get("PWD", ""))
+    aliases = tuple(Path(path).as_posix() for path in candidates if path and Path(os.path.realpath(path)) == directory)
+    paths = ProjectPaths(aliases, Path(project.environment.get("HOME") or os.path.expanduser("~")).as_posix())
+    declarations, git = read_declarations(project, paths), GitStatus(directory)
+    writable = {mount.path for mount in declarations.mounts if mount.is_writable}
+    pending = [*(mount.path for mount in declarations.mounts if mount.path), *declarations.overrides]
+    sources: dict[str, Source] = {}
+    while pending:
+        path = pending.pop()
+        if path in sources or declarations.overrides.get(path) is MountKind.HOST:
+            continue
+        sources[path] = _inspect(path, Path(paths.absolute(path)), git)
+        if path in writable:
+            pending += (paths.join(path, relative) for relative in embedded_data(sources[path]))
+    return Sources(directory, paths, sources)
+
+
+def _inspect(path: str, location: Path, git: GitStatus) -> Source:
+    real = Path(os.path.realpath(location))
+    try:
+        status = real.stat()
+    except PermissionError:
+        entry = Entry(path="", type=FileType.DIRECTORY, unreadable=str(real))
+        return Source(path=path, location=real, type=FileType.DIRECTORY, entries=(entry,))
+    except OSError:
+        return Source(path=path, location=real, type=FileType.LINK if os.path.islink(location) else FileType.MISSING)
+    file_type, tracked = _type_of(status), git.tracked_paths(real)
+    ignore = git.ignore_state(real, is_directory=file_type is FileType.DIRECTORY)
+    is_ignored = ignore.is_ignored and real.as_posix() not in tracked
+    source = Source(path=path, location=real, type=file_type, is_ignored=is_ignored)
+    if file_type is FileType.DIRECTORY:
+        entries = tuple(_Scanner(real, tracked).scan(ignore._replace(is_ignored=False) if is_ignored else ignore))
+        source = replace(source, entries=entries)
+        source = replace(source, expected_data=_expected_data(real) if source.is_source_tree else ())
+    elif file_type is FileType.FILE:
+        entry = _file_entry("", real.as_posix(), status, is_tracked=real.as_posix() in tracked, is_ignored=is_ignored)
+        is_database = entry.is_database or _read(real, len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
+        source = replace(source, entries=(replace(entry, is_database=is_database),))
+    return replace(source, digest=_digest(source))
+
+
+def _expected_data(directory: Path) -> tuple[str, ...]:
+    state = IgnoreState().entering(directory)
+
+    def is_ignored(name: str) -> bool:
+        return state.of_entry((directory / name).as_posix(), is_directory=True).is_ignored
+
+    if is_ignored("any-other-name"):
+        return ()
+    return tuple(name for name in _EXPECTED_DATA if is_ignored(name) and not os.path.lexists(directory / name))
+
+
+class _Scanner:
+    """Lists one directory, until it exceeds a limit. Summarized directories each have limits of their own."""
+
+    def __init__(self, top: Path, tracked: frozenset[str]) -> None:
+        self._top = top.as_posix().rstrip("/")
+        self._tracked = tracked
+
+    def scan(self, ignore: IgnoreState) -> Iterator[Entry]:
+        pending, file_count = [("", ignore)], 0
+        while pending and file_count <= FILES_MAX:
+            directory, state = pending.pop()
+            location = f"{self._top}/{directory}".removesuffix("/") or "/"
+            children = _list_directory(location)
+            is_tracked = location in self._tracked
+            is_database = any(name in names.DATABASE_MARKERS for name, _ in children or ())
+            if children is None:
+                yield Entry(path=directory, type=FileType.DIRECTORY, is_ignored=state.is_ignored, unreadable=location)
+            elif directory and (not children or (not is_tracked and (is_database or state.is_ignored))):
+                yield replace(_summary(directory, location), is_ignored=state.is_ignored, is_database=is_database)
+            else:
+                state = state.entering(Path(location))
+                for name, status in children:
+                    path, is_directory = f"{directory}/{name}".removeprefix("/"), stat.S_ISDIR(status.st_mode)
+                    child = f"{self._top}/{path}"
+                    child_state, is_tracked = state.of_entry(child, is_directory=is_directory), child in self._tracked
+                    file_count += 1
+                    if is_directory:
+                        pending.append((path, child_state))
+                    else:
+                        is_ignored = child_state.is_ignored and not is_tracked
+                        yield _file_entry(path, child, status, is_tracked=is_tracked, is_ignored=is_ignored)
+        if pending:
+            yield Entry(path=pending[-1][0], type=FileType.DIRECTORY, file_count=FILES_MAX + 1)
+
+
+def _summary(path: str, location: str) -> Entry:
+    entry = Entry(path=path, type=FileType.DIRECTORY)
+    if names.name_of(path) in names.DEPENDENCY_DIRECTORIES:
+        return entry  # these are large and rarely sent, so counting their files would slow every `up` down
+    pending, file_count, size_bytes, unreadable = [location], 0, 0, ""
+    while pending and file_count <= FILES_MAX and size_bytes <= BYTES_MAX:
+        directory = pending.pop()
+        children = _list_directory(directory)
+        if children is None:
+            file_count, unreadable = file_count + 1, unreadable or directory
+        for name, status in children or ():
+            if stat.S_ISDIR(status.st_mode):
+                pending.append(f"{directory}/{name}")
+            elif _type_of(status) is not FileType.SPECIAL and not names.is_placeholder(name):
+                file_count, size_bytes = file_count + 1, size_bytes + status.st_size
+                unreadable = unreadable or _unreadable(f"{directory}/{name}", status)
+    return replace(entry, file_count=file_count, size_bytes=size_bytes, unreadable=unreadable)
+
+
+def _list_directory(location: str) -> list[tuple[str, os.stat_result]] | None:
+    """Return a directory's entries, sorted, or None if it cannot be read."""
+    children = []
+    try:
+        for name in sorted(os.listdir(location)):
+            if not _NEVER_SHIPPED.match(name):
+                try:
+                    children.append((name, os.lstat(f"{location}/{name}")))
+                except FileNotFoundError:
+                    continue  # a running program has just removed it
+    except OSError:
+        return None
+    return children
+
+
+def _file_entry(path: str, location: str, status: os.stat_result, *, is_tracked: bool, is_ignored: bool) -> Entry:
+    return Entry(
+        path=path,
+        type=_type_of(status),
+        is_tracked=is_tracked,
+        is_ignored=is_ignored,
+        size_bytes=status.st_size,
+        is_database=names.is_database_file(location) or names.name_of(location) in names.DATABASE_MARKERS,
+        is_private=not status.st_mode & stat.S_IROTH,
+        unreadable=_unreadable(location, status),
+    )
+
+
+def _unreadable(location: str, status: os.stat_result) -> str:
+    is_in_doubt = stat.S_ISREG(status.st_mode) and not status.st_mode & stat.S_IROTH
+    return location if is_in_doubt and not os.access(location, os.R_OK) else ""
+
+
+def _type_of(status: os.stat_result) -> FileType:
+    types = {stat.S_IFREG: FileType.FILE, stat.S_IFDIR: FileType.DIRECTORY, stat.S_IFLNK: FileType.LINK}
+    return types.get(stat.S_IFMT(status.st_mode), FileType.SPECIAL)
+
+
+def _digest(source: Source) -> str:
+    """Cover the tracked files. If there are none, as without git, cover what is named like code or configuration."""
+    files = sorted((e for e in source.entries if e.type is FileType.FILE and is_content(e)), key=lambda e: e.path)
+    maintained = [entry for entry in files if entry.is_tracked] or [
+        entry
+        for entry in files
+        if not (entry.is_ignored or source.is_ignored) and names.is_project_file(entry.path or source.path)
+    ]
+    digest, budget_bytes = hashlib.sha256(), _HASHED_BYTES_MAX
+    for entry in maintained:
+        digest.update(os.fsencode(f"{entry.path}\0{entry.size_bytes}\0"))
+        if entry.size_bytes + 4096 <= budget_bytes:
+            budget_bytes -= entry.size_bytes + 4096
+            digest.update(_read(source.location / entry.path, entry.size_bytes))
+    return digest.hexdigest()[:16] if maintained else ""
+
+
+def _read(path: Path, size_bytes: int) -> bytes:
+    """Return nothing if the file cannot be read. `Entry.unreadable` reports that, in case the file is needed."""
+    try:
+        with path.open("rb") as file:
+            return file.read(size_bytes)
+    except OSError:
+        return b""

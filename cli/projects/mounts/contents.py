@@ -1,0 +1,80 @@
+"""What the local sources of a project's mounts contain: the snapshot that `sources.py` takes."""
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from pathlib import Path
+
+from msgspec import Struct
+
+from pyswarm.cli.projects.mounts import file_names as names
+from pyswarm.cli.projects.mounts.paths import ProjectPaths
+
+FILES_MAX = 100_000
+BYTES_MAX = 2 * 1024**3
+"""The limits for one source that is shipped or uploaded. Reading a directory stops when it exceeds one."""
+
+
+class FileType(Enum):
+    MISSING = auto()
+    FILE = auto()
+    DIRECTORY = auto()
+    LINK = auto()
+    """Inside a directory, any symbolic link. A source is one only if the link is broken."""
+    SPECIAL = auto()
+    """A socket, named pipe or device."""
+
+
+class Entry(Struct, frozen=True, kw_only=True, gc=False):
+    """Something in a source, at the relative `path`. A source that is a file has one entry, with the path "".
+
+    A directory that holds a database, or that git ignores entirely, is a single entry whose other fields cover all
+    its files. Other directories have no entry, unless they are empty. `unreadable` is the first path that cannot be
+    read. `is_private` means that only its owner and group may read a file.
+    """
+
+    path: str
+    type: FileType
+    is_tracked: bool = False
+    is_ignored: bool = False
+    file_count: int = 1
+    size_bytes: int = 0
+    is_database: bool = False
+    is_private: bool = False
+    unreadable: str = ""
+
+
+class Source(Struct, frozen=True, kw_only=True):
+    """`path` is as `ProjectPaths.normalize` returns it, and `location` is the real path.
+
+    `expected_data` are directories that do not exist in it, but that its own `.gitignore` foresees. `digest` covers the
+    files that the project's author maintains, and is "" if there are none.
+    """
+
+    path: str
+    location: Path
+    type: FileType
+    is_ignored: bool = False
+    entries: tuple[Entry, ...] = ()
+    expected_data: tuple[str, ...] = ()
+    digest: str = ""
+
+    @property
+    def content(self) -> list[Entry]:
+        """The entries other than empty directories, sockets, `.gitkeep` and the like."""
+        return [entry for entry in self.entries if is_content(entry)]
+
+    @property
+    def is_source_tree(self) -> bool:
+        return self.path == "." or any(entry.path in names.MANIFESTS for entry in self.entries)
+
+
+class Sources(Struct, frozen=True):
+    """The sources by path. `directory` is the project's real path."""
+
+    directory: Path
+    paths: ProjectPaths
+    by_path: Mapping[str, Source]
+
+
+def is_content(entry: Entry) -> bool:
+    return entry.file_count > 0 and entry.type is not FileType.SPECIAL and not names.is_placeholder(entry.path)

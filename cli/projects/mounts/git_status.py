@@ -1,0 +1,174 @@
+"""Tell which files git tracks or ignores, by reading the index and the ignore files.
+
+The git program is not used, so the answers are the same on a machine that lacks it. The user's global ignore file is
+not read for the same reason. Without a repository, `.gitignore` files still count, and nothing is tracked.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+_STAT_BYTES = 40
+_EXTENDED_FLAG = 0x4000
+_TOKEN = re.compile(r"\\.|\[[!^]?+\]?+[^\]]*+\]|\*++|.", re.DOTALL)
+
+
+class IgnoreRule(NamedTuple):
+    """A line of the ignore file in the directory `base`, which ends with a slash."""
+
+    base: str
+    pattern: re.Pattern[str]
+    is_anchored: bool
+    is_negated: bool
+    is_for_directories: bool
+
+
+class IgnoreState(NamedTuple):
+    """Whether a path is ignored, and the rules of the directories above it."""
+
+    is_ignored: bool = False
+    rules: tuple[IgnoreRule, ...] = ()
+
+    def entering(self, directory: Path) -> "IgnoreState":
+        """Add the rules of the directory that this state describes."""
+        return self if self.is_ignored else self._replace(rules=self.rules + _read_rules(directory, ".gitignore"))
+
+    def of_entry(self, path: str, *, is_directory: bool) -> "IgnoreState":
+        """Return the state of an entry of the entered directory. `path` is absolute, with forward slashes."""
+        if self.is_ignored:
+            return self
+        name = path.rpartition("/")[2]
+        for rule in reversed(self.rules):
+            subject = path[len(rule.base) :] if rule.is_anchored else name
+            if (is_directory or not rule.is_for_directories) and rule.pattern.fullmatch(subject):
+                return self._replace(is_ignored=not rule.is_negated)
+        return self
+
+
+class GitStatus:
+    """Answers for the paths that a project mounts. All paths are absolute and free of symbolic links."""
+
+    def __init__(self, project_directory: Path) -> None:
+        self._project = project_directory
+        self._tracked: dict[Path, frozenset[str]] = {}
+
+    def tracked_paths(self, path: Path) -> frozenset[str]:
+        """Return the tracked files of the repository that contains `path`, and their directories."""
+        root = _repository_of(path)
+        if root is None:
+            return frozenset()
+        if root not in self._tracked:
+            self._tracked[root] = _read_tracked(root)
+        return self._tracked[root]
+
+    def ignore_state(self, path: Path, *, is_directory: bool) -> IgnoreState:
+        is_in_project = path.is_relative_to(self._project)
+        root = _repository_of(path) or (self._project if is_in_project else path)
+        if is_in_project and self._project.is_relative_to(root) and _state_below(root, self._project, True).is_ignored:
+            root = self._project  # the project is no part of that repository, which may hold a home directory
+        return _state_below(root, path, is_directory)
+
+
+def _state_below(root: Path, path: Path, is_directory: bool) -> IgnoreState:
+    state, current = IgnoreState(rules=_read_rules(root, ".git/info/exclude")), root
+    for name in path.relative_to(root).parts:
+        state, current = state.entering(current), current / name
+        state = state.of_entry(current.as_posix(), is_directory=is_directory or current != path)
+    return state
+
+
+def _repository_of(path: Path) -> Path | None:
+    return next((parent for parent in (path, *path.parents) if os.path.exists(parent / ".git")), None)
+
+
+def _read_optional(path: Path) -> bytes:
+    """Return nothing for a file that cannot be read. Git does the same with an ignore file."""
+    try:
+        return path.read_bytes() if path.is_file() else b""
+    except OSError:
+        return b""
+
+
+def _read_rules(directory: Path, name: str) -> tuple[IgnoreRule, ...]:
+    lines = os.fsdecode(_read_optional(directory / name)).removeprefix("\ufeff").splitlines()
+    base = directory.as_posix().rstrip("/") + "/"
+    return tuple(rule for line in lines if (rule := _parse_rule(base, line)) is not None)
+
+
+def _parse_rule(base: str, line: str) -> IgnoreRule | None:
+    text = line.rstrip(" ")
+    if text.endswith("\\") and text != line:
+        text += " "
+    glob = text.removeprefix("!").removesuffix("/")
+    if not glob or text.startswith("#"):
+        return None
+    *parents, last = glob.removeprefix("/").split("/")
+    expression = "".join("(?:[^/]++/)*" if name == "**" else _translate(name) + "/" for name in parents)
+    try:
+        pattern = re.compile(expression + (".+" if last == "**" else _translate(last)), re.DOTALL)
+    except re.error:
+        return None  # such as the range [z-a], which matches nothing in git either
+    return IgnoreRule(base, pattern, "/" in glob, text.startswith("!"), text.endswith("/"))
+
+
+def _translate(name: str) -> str:
+    """Return the regular expression for one component of a pattern."""
+    segments = [""]
+    for token in _TOKEN.findall(name):
+        if token.startswith("*"):
+            segments.append("")
+        elif token.startswith("[") and len(token) > 1:
+            members = token[2:-1] if token[1] in "!^" else token[1:-1]
+            escaped = re.sub(r"[^-\w]|(?<=-)-", lambda match: re.escape(match[0]), members)
+            segments[-1] += f"[^/{escaped}]" if token[1] in "!^" else f"[{escaped}]"
+        else:
+            segments[-1] += "[^/]" if token == "?" else re.escape(token[-1])
+    if len(segments) == 1:
+        return segments[0]
+    # Atomic groups keep a pattern with many stars from backtracking.
+    return segments[0] + "".join(f"(?>[^/]*?{segment})" for segment in segments[1:-1]) + f"[^/]*{segments[-1]}"
+
+
+def _read_tracked(root: Path) -> frozenset[str]:
+    """An index that cannot be read tracks nothing, which at worst makes `up` ask before an upload."""
+    git_directory = root / ".git"
+    if link := _read_optional(git_directory):  # a submodule or a linked working tree
+        git_directory = root / os.fsdecode(link).removeprefix("gitdir:").strip()
+    common = git_directory / os.fsdecode(_read_optional(git_directory / "commondir")).strip()
+    is_sha256 = re.search(rb"(?i)objectformat\s*+=\s*+sha256", _read_optional(common / "config")) is not None
+    try:
+        names = list(_index_names(_read_optional(git_directory / "index"), hash_bytes=32 if is_sha256 else 20))
+    except (ValueError, IndexError):
+        return frozenset()
+    prefix, paths = root.as_posix().rstrip("/"), set()
+    for name in names:
+        path = f"{prefix}/{os.fsdecode(name)}"
+        while len(path) >= len(prefix) and path not in paths:
+            paths.add(path)
+            path = path.rpartition("/")[0]
+    return frozenset(paths)
+
+
+def _index_names(index: bytes, *, hash_bytes: int) -> Iterator[bytes]:
+    """Yield the paths in an index of version 2, 3 or 4; see gitformat-index(5). Raises ValueError, IndexError."""
+    version, count = int.from_bytes(index[4:8]), int.from_bytes(index[8:12])
+    if index[:4] != b"DIRC" or version not in (2, 3, 4):
+        raise ValueError("not a git index")
+    start, name = 12, b""
+    for _ in range(count):
+        offset = start + _STAT_BYTES + hash_bytes
+        offset += 4 if int.from_bytes(index[offset : offset + 2]) & _EXTENDED_FLAG else 2
+        if version == 4:
+            # The name replaces some bytes at the end of the previous one.
+            replaced = index[offset] & 0x7F
+            while index[offset] & 0x80 and replaced <= len(name):
+                offset += 1
+                replaced = (replaced + 1) << 7 | index[offset] & 0x7F
+            end = index.index(b"\0", offset + 1)
+            name, start = name[: len(name) - replaced] + index[offset + 1 : end], end + 1
+        else:
+            end = index.index(b"\0", offset)
+            name, start = index[offset:end], start + (end - start + 8) // 8 * 8
+        yield name
