@@ -1,7 +1,7 @@
 """Client for the StackVolumes service: list and remove a stack's `local` volumes, and find an image's `VOLUME`s."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, Final, NamedTuple
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
@@ -28,11 +28,15 @@ class StackVolume(NamedTuple):
 
 
 class VolumeRemoval(NamedTuple):
-    """The volume is gone unless there is an `error`, which includes its remedy. A `note` names data that remains."""
+    """The volume is gone unless it `is_spared` as external, or there is an `error`, which includes its remedy.
+
+    A `note` names data that remains.
+    """
 
     volume: StackVolume
     error: str = ""
     note: str = ""
+    is_spared: bool = False
 
 
 async def list_stack_volumes(client: ControlClient, stack: str) -> list[StackVolume]:
@@ -47,14 +51,20 @@ async def list_stack_volumes(client: ControlClient, stack: str) -> list[StackVol
 
 
 async def remove_stack_volumes(
-    client: ControlClient, stack: str, volumes: Sequence[StackVolume]
+    client: ControlClient, stack: str, volumes: Sequence[StackVolume], *, declared: Collection[str] = ()
 ) -> list[VolumeRemoval]:
-    """Delete these volumes of a removed stack. Raises errors of the whole cluster, such as a lost quorum."""
+    """Delete these volumes of a removed stack. Raises errors of the whole cluster, such as a lost quorum.
+
+    A volume that lacks the stack's label is spared, unless it is one of those `declared` by the project's files.
+    """
     deadline = asyncio.get_running_loop().time() + STOP_TIMEOUT_SECONDS
     removals = []
     for volume in volumes:
+        request = pb.RemoveStackVolumeRequest(
+            stack=stack, name=volume.name, node_id=volume.node_id, is_declared=volume.name in declared
+        )
         try:
-            removals.append(await _remove(client, stack, volume, deadline))
+            removals.append(await _remove(client, request, volume, deadline))
         except (NoLeader, Unreachable):
             raise
         except SwarmError as error:
@@ -62,13 +72,14 @@ async def remove_stack_volumes(
     return removals
 
 
-async def _remove(client: ControlClient, stack: str, volume: StackVolume, deadline: float) -> VolumeRemoval:
-    request = pb.RemoveStackVolumeRequest(stack=stack, name=volume.name, node_id=volume.node_id)
+async def _remove(
+    client: ControlClient, request: pb.RemoveStackVolumeRequest, volume: StackVolume, deadline: float
+) -> VolumeRemoval:
     while True:
         with requiring_upgraded_managers(_OLDER_MANAGER):
             response = await _stub(client).RemoveStackVolume(request, timeout=QUERY_TIMEOUT_SECONDS)
         if not response.is_stopping:
-            return VolumeRemoval(volume, note=response.note)
+            return VolumeRemoval(volume, note=response.note, is_spared=response.is_spared)
         if asyncio.get_running_loop().time() >= deadline:
             problem = f"volume {volume.name} was not removed: tasks on node {volume.node_name} still use it"
             return VolumeRemoval(volume, f"{problem}. Repeat the command when they have stopped.")

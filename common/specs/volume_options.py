@@ -74,9 +74,9 @@ def is_cluster_mount(mount: Mount) -> bool:
     return mount.type is MountType.VOLUME and mount.volume is not None and mount.volume.driver == CLUSTER
 
 
-def single_node_volumes(template: TaskSpec) -> list[str]:
+def single_node_volumes(task: TaskSpec) -> list[str]:
     """Return the volumes whose users must all run on one node. Shared storage is the same on every node anyway."""
-    return [mount.source for mount in mounts_of(template) if mount.single_node and is_node_local_volume(mount)]
+    return [mount.source for mount in mounts_of(task) if mount.single_node and is_node_local_volume(mount)]
 
 
 def is_node_local_volume(mount: Mount) -> bool:

@@ -58,7 +58,7 @@ class VolumeGroup:
 
     def __init__(self, locations: VolumeLocations, volumes: Collection[str], members: Iterable[ServiceSpec]) -> None:
         self._locations = locations
-        self.volumes = sorted(volumes)
+        self.volumes = dict.fromkeys(sorted(volumes)).keys()
         self.members = sorted(members, key=lambda spec: spec.name)
         self._data: NodesByVolume = {}
         self._refusals: dict[str, str] = {}
@@ -177,7 +177,7 @@ def data_nodes(
     single_node: Collection[str] = volumes
     if not by_volume:
         group = groups_of(locations).of(volumes[0])
-        single_node = set(group.volumes)
+        single_node = group.volumes
         by_volume = dict(_on_usable_nodes(locations, group.data()) if may_start_empty else group.data())
     duplicates = sorted(volume for volume, nodes in by_volume.items() if len(nodes) > 1 and volume in single_node)
     for volume in duplicates:

@@ -1,7 +1,7 @@
 """Find a stack's `local` volumes in the managers' records, and decide on their removal (pure).
 
-A volume is a stack's if its name starts with `STACK_` and no other stack can own it. The records do not say whether a
-file declared it as external, so the client leaves those out. manager/api/storage/stack_volumes.py calls the nodes.
+A volume is a stack's if its name starts with `STACK_` and no other stack can own it. The records do not say whether it
+is external: its node tells that by the volume's label. manager/api/storage/stack_volumes.py calls the nodes.
 """
 
 from collections.abc import Iterator

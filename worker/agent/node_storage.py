@@ -14,6 +14,7 @@ from pyswarm.common.rules.disk_totals import cache_totals, container_totals, ima
 from pyswarm.common.specs.image_volumes import declared_volumes
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
@@ -25,7 +26,7 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     stub: runtime_pb2_grpc.RuntimeAsyncStub = runtime_pb2_grpc.RuntimeStub(runtime)
     operation = pb.NodeStorageQuery.FromString(query)
     if operation.remove_volume:
-        return (await _remove_volume(stub, operation.remove_volume)).SerializeToString()
+        return (await _remove_volume(stub, operation)).SerializeToString()
     if operation.image:
         config = await stub.GetImageConfig(runtime_pb2.GetImageConfigRequest(reference=operation.image))
         paths = declared_volumes(msgspec.json.decode(config.json))
@@ -43,10 +44,13 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     return pb.NodeStorageReport(totals=storage_totals(volumes, containers, cache, usage)).SerializeToString()
 
 
-async def _remove_volume(stub: "runtime_pb2_grpc.RuntimeAsyncStub", name: str) -> pb.NodeStorageAnswer:
+async def _remove_volume(stub: "runtime_pb2_grpc.RuntimeAsyncStub", query: pb.NodeStorageQuery) -> pb.NodeStorageAnswer:
     """Remove a plain directory volume. The runtime refuses if a container mounts it."""
+    name = query.remove_volume
     volumes = (await stub.ListVolumes(runtime_pb2.ListVolumesRequest())).volumes
     volume = next((volume for volume in volumes if volume.name == name), runtime_pb2.Volume())
+    if volume.name and query.required_stack not in ("", volume.labels.get(STACK_LABEL)):
+        return pb.NodeStorageAnswer(is_spared=True)
     if volume.options or volume.driver not in ("", LOCAL):
         raise FailedPrecondition(
             f"volume {name} has a driver or options, so its data may be shared or on other storage",

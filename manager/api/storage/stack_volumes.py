@@ -85,10 +85,10 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
             )
         if node is not None and rules.has_stopping_tasks(snapshot, name, node_id):
             return pb.RemoveStackVolumeResponse(is_stopping=True)
-        # The record comes first, so that no data is deleted without one.
+        # The attempt is recorded first, so that no data is deleted without a record.
         await self._recorder.record("volume.remove", shorten(f"{name_of_node(snapshot, node_id)}/{name}"))
-        if node is not None and not await self._remove_on(node, name):
-            return pb.RemoveStackVolumeResponse(is_stopping=True)
+        if node is not None and not (answer := await self._remove_on(node, request)).is_removed:
+            return pb.RemoveStackVolumeResponse(is_stopping=answer.has_task_containers, is_spared=answer.is_spared)
 
         def forget(current: Snapshot) -> Plan:
             rules.check_removable(current, stack, name, node_id)  # the stack may have been deployed again
@@ -98,15 +98,15 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
             await self._writer.update(forget)
         return pb.RemoveStackVolumeResponse(note=rules.remaining_data(snapshot, name, node_id))
 
-    async def _remove_on(self, node: Node, name: str) -> bool:
-        """Return False if containers of tasks still mount the volume."""
-        answer = await self._ask(node.id, pb.NodeStorageQuery(remove_volume=name))
-        if not answer.is_removed and not answer.has_task_containers:
+    async def _remove_on(self, node: Node, request: pb.RemoveStackVolumeRequest) -> pb.NodeStorageAnswer:
+        name, required_stack = request.name, "" if request.is_declared else request.stack
+        answer = await self._ask(node.id, pb.NodeStorageQuery(remove_volume=name, required_stack=required_stack))
+        if not (answer.is_removed or answer.has_task_containers or answer.is_spared):
             raise FailedPrecondition(
                 f"volume {name} was not removed: the agent of node {node_name(node)} is too old for that",
                 remedy=f"Upgrade the node, or run `pyswarm volume rm {name}` there.",
             )
-        return answer.is_removed
+        return answer
 
     async def GetImageVolumes(self, request: pb.GetImageVolumesRequest, context: Any) -> pb.GetImageVolumesResponse:
         await self._consensus.read_barrier()

@@ -12,7 +12,9 @@ from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.api.storage.volumes import list_volumes
 from pyswarm.manager.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.dispatcher.volume_jobs import encoded_jobs_on, nodes_with_changed_jobs
+from pyswarm.manager.explain.volume_waits import single_node_remedies
 from pyswarm.manager.orchestrator.volume_records import record_volume_locations
+from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.scheduler.volume_holds import stopping_hold
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -24,6 +26,7 @@ from pyswarm.manager.volumes.cluster.space import limit_warnings
 from pyswarm.manager.volumes.cluster.standbys import plan_standbys
 from pyswarm.manager.volumes.cluster.status import cluster_status
 from pyswarm.manager.volumes.sets import choose_destination
+from pyswarm.manager.volumes.stack_volumes import stack_volumes
 from pyswarm.manager.volumes.transitions import advance, prune_operations
 from pyswarm.manager.volumes.unrecorded import unrecorded_volumes
 from pyswarm.proto.model.objects import Node, Service
@@ -157,6 +160,48 @@ def _written(size: int) -> Snapshot:
     service, places = _database(), nodes_for(size)
     snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places[:1]))
     return snapshot.with_changes(record_volume_locations(snapshot, service), version=2)
+
+
+def _first_deploy(services: list[Service], *, replica_count: int) -> Work:
+    places = nodes_for(len(services) * replica_count)
+    places = [
+        replace(node, description=replace(node.description, features=("single-node-volumes",))) for node in places
+    ]
+    tasks = [task for service in services for task in replicas(service, replica_count)]
+    return partial(schedule, snapshot_of(services, map(a_revision, services), places, tasks), tasks, now=NOW)
+
+
+def _sharing(name: str, *volumes: str) -> Service:
+    mounts = tuple(
+        Mount(MountType.VOLUME, volume, f"/{volume}", read_only=True, single_node=True) for volume in volumes
+    )
+    return a_service(name, container=ContainerSpec("db:1", mounts=mounts))
+
+
+@shape(schedule, "single-node volumes connect a chain of services")
+def _(size: int) -> Work:
+    return _first_deploy([_sharing(f"s{n}", f"v{n}", f"v{n + 1}") for n in range(size)], replica_count=1)
+
+
+@shape(schedule, "all replicas share a single-node volume")
+def _(size: int) -> Work:
+    return _first_deploy([_sharing("web", "uploads")], replica_count=size)
+
+
+@shape(single_node_remedies, "a volume was marked after replicas had written it on every node")
+def _(size: int) -> Work:
+    old, new, places = _sharing("old", "uploads"), _sharing("new", "uploads"), nodes_for(size)
+    waiting = replicas(new, size)
+    snapshot = snapshot_of([old, new, a_revision(old), a_revision(new)], places, replicas(old, size, places), waiting)
+    return partial(single_node_remedies, snapshot, a_revision(new), waiting)
+
+
+@shape(stack_volumes, "every replica has its own volume")
+def _(size: int) -> Work:
+    mount = Mount(MountType.VOLUME, "shop_pg-{{.Task.Slot}}", "/data")
+    service, places = a_service("shop_db", container=ContainerSpec("db:1", mounts=(mount,))), nodes_for(size)
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
+    return partial(stack_volumes, snapshot.with_changes(record_volume_locations(snapshot, service), version=2), "shop")
 
 
 @shape(required_volumes_on, "one node has the volumes of all replicas")
