@@ -108,10 +108,15 @@ def parse_tree(
     environment: Mapping[str, str] = _NO_VARIABLES,
     read_text: ReadText = _no_file_access,
     folder: str = "",
+    shortens_names: bool = False,
 ) -> StackFile:
-    """Like `parse_stack`, for a tree that needs no merging and no interpolation."""
+    """Like `parse_stack`, for a tree that needs no merging and no interpolation.
+
+    With `shortens_names`, a service's name may be too long: see `stack_service_name`.
+    """
     check_stack_name(stack)
-    return _stack_of(Section(tree, ""), stack, environment, _NO_DOT_ENV, read_text, folder, Warnings())
+    top = Section(tree, "")
+    return _stack_of(top, stack, environment, _NO_DOT_ENV, read_text, folder, Warnings(), shortens_names=shortens_names)
 
 
 def _stack_of(
@@ -122,6 +127,8 @@ def _stack_of(
     read_text: ReadText,
     folder: str,
     warnings: Warnings,
+    *,
+    shortens_names: bool = False,
 ) -> StackFile:
     services = top.section("services")
     entries = [services.section(name) for name in services.table.entries]
@@ -129,7 +136,7 @@ def _stack_of(
     top.check_keys(TOP, warnings)
     if not entries:
         raise failure(services.location, "no services", "Write `services:` with at least one service.")
-    _check_names(services, stack)
+    _check_names(services, stack, shortens_names=shortens_names)
     secrets = declared_payloads(top, "secrets", stack=stack, environment=environment, warnings=warnings)
     configs = declared_payloads(top, "configs", stack=stack, environment=environment, warnings=warnings)
     volumes = volumes_of(top, stack=stack, warnings=warnings)
@@ -210,9 +217,12 @@ def _interpolated(document: Table, interpolation: Interpolation) -> Table:
     return Table(entries, document.keys, document.location)
 
 
-def _check_names(services: Section, stack: str) -> None:
+def _check_names(services: Section, stack: str, *, shortens_names: bool) -> None:
     keys_by_name: dict[str, str] = {}
     for key, location in services.table.keys.items():
+        if (length := len(stack) + 1 + len(key)) > NAME_CHARACTERS_MAX and not shortens_names:
+            message = f"{services.name(key)}: the service name is too long: {length} characters"
+            raise failure(location, message, f"Use at most {NAME_CHARACTERS_MAX}.")
         name = stack_service_name(stack, key)
         if (other := keys_by_name.setdefault(name, key)) != key:
             message = f"{services.name(key)} and {services.name(other)} would both be named {name}"

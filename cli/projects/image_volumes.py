@@ -23,6 +23,7 @@ from pyswarm.common.rules.windows import is_windows_path
 from pyswarm.common.specs.image_volumes import uncovered_targets
 from pyswarm.common.specs.volume_options import is_cluster_mount
 from pyswarm.common.values.image_reference import parse_reference, pinned, without_digest
+from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, VolumeSpec, container_images_of
@@ -93,7 +94,10 @@ def add_image_volumes(spec: ServiceSpec, declared: DeclaredPaths, deployed: Serv
             mounted=[mount.target for mount in container.mounts],
             cluster_mounted=[mount.target for mount in container.mounts if is_cluster_mount(mount)],
         )
-        mounts = [Mount(MountType.VOLUME, _volume_name(spec, name, path), path, volume=volume, exclusive=True) for path in targets]
+        mounts = [
+            Mount(MountType.VOLUME, _volume_name(spec, name, path), path, volume=volume, exclusive=True)
+            for path in targets
+        ]
         return replace(container, mounts=(*container.mounts, *mounts))
 
     template = spec.task_template
@@ -136,7 +140,7 @@ def _restart_warnings(spec: ServiceSpec, deployed: ServiceSpec | None) -> Iterat
 def _opted_out(project: Project) -> set[str]:
     services = Section(project.tree, "").section("services")
     keys = (key for key in services.table.entries if not services.section(key).flag(KEEP_KEY, default=True))
-    return {f"{project.name}_{key}" for key in keys}
+    return {stack_service_name(project.name, key) for key in keys}
 
 
 async def _declared_paths(

@@ -20,7 +20,12 @@ def stack_of_project(project: Project, read_text: ReadText) -> StackFile:
     warnings = Warnings()
     tree = as_stack_tree(project.tree, warnings)
     stack = parse_tree(
-        tree, stack=project.name, environment=project.environment, read_text=read_text, folder=project.directory
+        tree,
+        stack=project.name,
+        environment=project.environment,
+        read_text=read_text,
+        folder=project.directory,
+        shortens_names=True,
     )
     dependencies = (dependency for spec in stack.services for dependency in spec.depends_on)
     awaited = {dependency.service for dependency in dependencies if dependency.condition is StartCondition.COMPLETED}
