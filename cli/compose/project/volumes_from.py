@@ -1,7 +1,7 @@
 """Resolve `volumes_from`: give a service the mounts of another, and start it after that one."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from msgspec.structs import replace
 
@@ -32,27 +32,29 @@ def with_volumes_from(top: Table, sources: Sources) -> Table:
     services = services_of(top)
     if not any(_KEY in service.table.entries for service in services.values()):
         return top
-    sharing = _Sharing(services, Section(top, "").section("volumes").table, sources)
+    volumes = Section(top, "").section("volumes").table
+    sharing = _Sharing(services, volumes.entries.keys(), sources)
     for name in services:
         sharing.resolve(name, ())
-    return with_entries(with_services(top, sharing.resolved), {"volumes": sharing.volumes})
+    return with_entries(with_services(top, sharing.resolved), {"volumes": with_entries(volumes, sharing.volumes)})
 
 
 class _Sharing:
-    """`resolved` has the services so far. `volumes` gains a named volume for each anonymous one that is shared."""
+    """`resolved` has the services so far. `volumes` has a named volume for each anonymous one that is shared."""
 
-    def __init__(self, services: Mapping[str, Section], volumes: Table, sources: Sources) -> None:
+    def __init__(self, services: Mapping[str, Section], declared_volumes: Container[str], sources: Sources) -> None:
         self._services = services
+        self._declared_volumes = declared_volumes
         self._sources = sources
         self._containers = {text_at(service.table, "container_name"): name for name, service in services.items()}
         self.resolved: dict[str, Table] = {}
-        self.volumes = volumes
+        self.volumes: dict[str, Node] = {}
 
     def resolve(self, name: str, chain: tuple[str, ...]) -> None:
         if name in self.resolved:
             return
         service, chain = self._services[name], (*chain, name)
-        table = without_keys(service.table, {_KEY})
+        owners: dict[str, Node] = {}
         mounts: dict[str, Node] = {}
         for item in service.items(_KEY):
             owner, is_read_only = self._owner(service, item)
@@ -66,7 +68,8 @@ class _Sharing:
             if not shared:
                 self._sources.warnings.add(item.location, service.name(_KEY), _IMAGE_VOLUMES)
             mounts |= {mount_target(mount): _read_only(mount) if is_read_only else mount for mount in shared}
-            table = _with_dependency(table, owner, item)
+            owners[owner] = table_node({}, item.location)
+        table = _with_dependencies(without_keys(service.table, {_KEY}), owners)
         if mounts:
             mounts |= {mount_target(mount): mount for mount in service.items("volumes")}
             table = with_entries(table, {"volumes": Sequence(tuple(mounts.values()), service.table.keys[_KEY])})
@@ -98,10 +101,10 @@ class _Sharing:
         if not is_short and (text_at(mount, "type") != "volume" or text_at(mount, "source")):
             return mount
         key = f"{owner}-{re.sub('[^a-zA-Z0-9_.]+', '-', mount_target(mount)).strip('-')}"
-        if key in self.volumes.entries:
+        if key in self.volumes or key in self._declared_volumes:
             message = f"the shared volume of {owner} at {mount_target(mount)} would be named {key}, like another volume"
             raise failure(mount.location, message, "Mount a named volume there.")
-        self.volumes = with_entries(self.volumes, {key: table_node({}, mount.location)})
+        self.volumes[key] = table_node({}, mount.location)
         if isinstance(mount, Table):
             return with_entries(mount, {"source": text_node(key, mount.location)})
         return text_node(f"{key}:{text_at(mount)}", mount.location)
@@ -117,8 +120,8 @@ def _read_only(mount: Node) -> Node:
     return replace(mount, text=f"{source}:{target}:{','.join(('ro', *options))}")
 
 
-def _with_dependency(service: Table, name: str, item: Node) -> Table:
-    depends_on = as_table(service.entries.get("depends_on", table_node({}, item.location)))
-    if not isinstance(depends_on, Table) or name in depends_on.entries:
+def _with_dependencies(service: Table, dependencies: Mapping[str, Node]) -> Table:
+    depends_on = as_table(service.entries.get("depends_on", table_node({}, service.location)))
+    if not dependencies or not isinstance(depends_on, Table):
         return service
-    return with_entries(service, {"depends_on": with_entries(depends_on, {name: table_node({}, item.location)})})
+    return with_entries(service, {"depends_on": with_entries(depends_on, {**dependencies, **depends_on.entries})})

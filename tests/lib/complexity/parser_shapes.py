@@ -17,7 +17,11 @@ from lib.source import product_files, tree_of
 
 from pyswarm.cli import compose
 from pyswarm.cli.commands.shared import parse_filters
+from pyswarm.cli.compose.document import FilePosition
+from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
+from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.loader import comments, documents
+from pyswarm.cli.compose.project import command_lines, composition, trees
 from pyswarm.cli.dashboard.pages.urls import parse_url
 from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, users, values, words
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
@@ -174,6 +178,12 @@ def _ip_address(text: str) -> object:
 def _words(text: str) -> object:
     with suppress(ValueError):
         return shell_words.split_words(text)
+    return ()
+
+
+def _command_line(text: str) -> object:
+    with suppress(ValueError):
+        return command_lines.split_command(text)
     return ()
 
 
@@ -352,6 +362,11 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "cli/compose/loader/documents.py:parse_document": lambda text: documents.parse_document(text, "web.yaml"),
     "cli/compose/loader/documents.py:parse_documents": lambda text: documents.parse_documents(text, "web.yaml", []),
     "cli/compose/dot_env.py:parse_dot_env": lambda text: compose.parse_dot_env(".env", text, {}),
+    "cli/compose/dot_env.py:parse_dot_env_exactly": lambda text: parse_dot_env_exactly(".env", text, {}, Warnings()),
+    "cli/compose/loader/documents.py:parse_project_file": lambda text: documents.parse_project_file(text, "a"),
+    "cli/compose/project/command_lines.py:split_command": _command_line,
+    "cli/compose/project/composition.py:parse_file": lambda text: composition.parse_file("a", "a", text),
+    "cli/compose/project/trees.py:text_node": lambda text: trees.text_node(text, FilePosition("a", 1, 1)),
     "cli/compose/parse.py:parse_stack": _stack,
     "cli/compose/parse.py:parse_tree": lambda t: compose.parse_tree(documents.parse_document(t, "a"), stack="s"),
     "cli/compose/parse.py:merged_text": lambda text: compose.merged_text([("a", text)], environment={}),
