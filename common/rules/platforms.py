@@ -100,7 +100,7 @@ def common_platforms(spec: ServiceSpec, by_image: Mapping[str, Platforms]) -> Pl
 
 def without_stale_platforms(spec: ServiceSpec, deployed: ServiceSpec) -> ServiceSpec:
     """Drop the platforms carried over from the deployed spec if the update replaces a pinned image with a tag."""
-    image, old_image = spec.task_template.container_spec.image, deployed.task_template.container_spec.image
+    image, old_image = container_images_of(spec.task_template)[0], container_images_of(deployed.task_template)[0]
     is_carried_over = spec.task_template.placement.platforms == deployed.task_template.placement.platforms
     return with_platforms(spec, ()) if is_carried_over and "@" in old_image and "@" not in image else spec
 

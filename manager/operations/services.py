@@ -227,8 +227,11 @@ def changed_service(
     unseeded, unseeded_before = service_without_seeds(spec), service_without_seeds(service.spec)
     has_changed = replace(unseeded, depends_on=()) != replace(unseeded_before, depends_on=())
     previous_spec = service.spec if affects_tasks else _rollback_spec(service, spec)
+    begins_update = affects_tasks and not is_job
     if affects_tasks and unseeded == unseeded_before and not rollback:
-        previous_spec = service.previous_spec or previous_spec  # a change of seed images is no version to go back to
+        # A change of seed images is no version to go back to, and must not expose a finished update to a rollback.
+        previous_spec = service.previous_spec or previous_spec
+        begins_update &= service.update_status.state is not UpdateState.COMPLETED
     runs_again = is_job and spec.schedule is None and has_changed
     keeps_schedule = spec.schedule == service.spec.schedule
     state = UpdateState.ROLLBACK_STARTED if rollback else UpdateState.UNSET
@@ -241,7 +244,7 @@ def changed_service(
         virtual_addresses=allocate_virtual_ips(snapshot, spec, service),
         spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,
         # Only a change of tasks begins an update; the reconciler stamps its start.
-        update_status=UpdateStatus(state) if affects_tasks and not is_job else service.update_status,
+        update_status=UpdateStatus(state) if begins_update else service.update_status,
         # Any change runs a job again (SwarmKit controlapi/service.go), unless it has a schedule, or only its
         # dependencies or seed images have changed.
         job_status=JobStatus(iteration=service.job_status.iteration + 1) if runs_again else service.job_status,

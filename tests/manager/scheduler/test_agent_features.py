@@ -76,6 +76,8 @@ def test_a_template_is_refused_until_the_managers_store_the_features_of_nodes(is
 
 IN_PLACE = SecretReference("id", "key", FileTarget(in_place=True))
 CONTAINER_FEATURES = [
+    (ContainerSpec(mounts=(Mount(MountType.IMAGE, "files", "/app"),)), "image-mounts"),
+    (ContainerSpec(mounts=(Mount(MountType.VOLUME, "data", "/d", seed_image="seed"),)), "volume-seeds"),
     (ContainerSpec(mounts=(Mount(MountType.TASK, "logs", "/logs"),)), "task-volumes"),
     (ContainerSpec(mounts=(Mount(MountType.VOLUME, "data", "/d", subpath="a", create_subpath=True),)), "task-volumes"),
     (ContainerSpec(secrets=(SecretReference("id", "password", variable="PASSWORD"),)), "container-variables"),

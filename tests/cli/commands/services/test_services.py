@@ -336,7 +336,7 @@ def test_a_job_runs_all_its_tasks_at_once_by_default(pyswarm: Any, control: Any)
         (["create", "--name", "a b", "web"], 1, "DNS name"),
         (["create", "--mode", "global", "--replicas", "2", "web"], 1, "replicas can only be used with replicated or"),
         (["create", "--max-concurrent", "2", "web"], 1, "max-concurrent can only be used with replicated-job mode"),
-        (["create", "--mount", "type=image,target=/a", "web"], 1, 'mount type "image" is not supported yet'),
+        (["create", "--mount", "type=nfs,target=/a", "web"], 1, 'mount type "nfs" is not supported yet'),
         (["create", "--mount", "typ=bind", "web"], 1, 'invalid option "typ=bind"'),
         (["create", "-p", "1.2.3.4:80:80", "web"], 1, 'port "1.2.3.4:80:80" includes a host address'),
         (["create", "-p", "published=80", "web"], 1, "has no target"),

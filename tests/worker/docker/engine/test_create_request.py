@@ -80,7 +80,8 @@ EXAMPLES: dict[type, dict[str, Any]] = {
     Resources: {"nano_cpus": 10**9, "memory_bytes": 1 << 27, "pids": 10, "swap_bytes": 1 << 20},
     Mount: {
         **dict.fromkeys(("read_only", "no_copy", "rslave", "non_recursive", "read_only_non_recursive"), True),
-        **dict.fromkeys(("create_source", "create_subpath", "in_memory"), True),
+        **dict.fromkeys(("create_source", "create_subpath", "in_memory", "writable"), True),
+        "seed_image": "registry.test/seed",
         "type": MountType.TMPFS,
         "source": "/other",
         "target": "/other",
@@ -99,9 +100,10 @@ ELSEWHERE: dict[type, set[str]] = {
     Mount: {"exclusive", "single_node", "volume"},
 }
 MOUNT_TYPES = {
-    **dict.fromkeys(("no_copy", "subpath", "create_subpath"), MountType.VOLUME),
+    **dict.fromkeys(("no_copy", "subpath", "create_subpath", "seed_image"), MountType.VOLUME),
     **dict.fromkeys(("tmpfs_size_bytes", "tmpfs_options"), MountType.TMPFS),
     "in_memory": MountType.TASK,
+    "writable": MountType.IMAGE,
 }
 
 
