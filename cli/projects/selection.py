@@ -33,6 +33,12 @@ def with_dependencies(specs: Sequence[ServiceSpec], names: Collection[str]) -> f
     return reachable(names, lambda name: dependencies.get(name, ()))
 
 
+def one_time_steps(specs: Sequence[ServiceSpec]) -> frozenset[str]:
+    """Return the services that others wait for to complete."""
+    dependencies = (dependency for spec in specs for dependency in spec.depends_on)
+    return frozenset(item.service for item in dependencies if item.condition is StartCondition.COMPLETED)
+
+
 def deferred_services(specs: Sequence[ServiceSpec], *, pending: Collection[str]) -> frozenset[str]:
     """Return the services that must not be deployed before a `pending` one-time step, such as a migration, completes.
 
@@ -62,6 +68,11 @@ def with_deployed_seeds(specs: Sequence[ServiceSpec], deployed: Mapping[str, Ser
         return replace(spec, task_template=map_containers(spec.task_template, seeded)) if seeds else spec
 
     return list(map(with_seeds, specs))
+
+
+def build_name_of(image: str) -> str:
+    """Return the name of the build that would have made this image, which may be pinned."""
+    return image.partition("@")[0].removesuffix(":latest")
 
 
 def reachable(start: Iterable[str], neighbours: Callable[[str], Iterable[str]]) -> frozenset[str]:

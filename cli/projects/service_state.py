@@ -15,16 +15,18 @@ from pyswarm.proto.model.states import TaskState, UpdateState
 class ServiceState(Struct, frozen=True):
     """`goal` is what to wait for after the next request.
 
-    `is_settled` means that nothing is left to wait for, and `is_working` that at least one task runs or has completed.
+    `is_settled` means that it has converged, and `is_working` that at least one task serves or has completed.
     `has_stopped` means that it failed and is not restarted. `has_unfinished_update` means that a deploy is still being
-    rolled out, or has failed and was not undone.
+    rolled out, or has failed and was not undone. `was_rolled_back` means that its last update was reverted.
     """
 
     goal: Goal
     is_settled: bool
     is_working: bool
+    is_running: bool
     has_stopped: bool
     has_unfinished_update: bool
+    was_rolled_back: bool
 
 
 def state_of(observation: Observation, *, now: float) -> ServiceState:
@@ -50,19 +52,22 @@ def state_of(observation: Observation, *, now: float) -> ServiceState:
         ),
         is_settled=is_settled,
         is_working=(has_converged or is_running) and not (progress.warning or is_unstable),
+        is_running=is_running,
         has_stopped=has_failed and not has_live_task,
         has_unfinished_update=(is_updating or is_paused) and not _was_only_restarted(service),
+        was_rolled_back=service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED),
     )
 
 
-def should_undo(failed: ServiceState | None, *, is_changed: bool, is_recorded: bool) -> bool:
+def should_undo(failed: ServiceState | None, *, is_changed: bool, is_recorded: bool, has_new_tasks: bool) -> bool:
     """Whether to restore an existing stack's previous deployment after one of its services has failed.
 
     `failed` is that service's state before the deploy, or None if it is new. `is_changed` says that the deploy changed
-    it, and `is_recorded` that the stack got a new deployment.
+    it, `has_new_tasks` that its tasks got another spec, and `is_recorded` that the stack got a new deployment.
     """
-    if failed is not None and failed.has_unfinished_update:
-        return True  # an interrupted `up` is completed
+    # This completes an interrupted `up`. The managers may have rolled the failed service back, but not the others.
+    if failed is not None and (failed.has_unfinished_update or (failed.was_rolled_back and has_new_tasks)):
+        return True
     # Going back does not help a service that did not work before, and would block a fix of the other services.
     return is_recorded and (failed is None or (failed.is_working and is_changed))
 

@@ -6,7 +6,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from pyswarm.cli.projects.mounts import MountRow
-from pyswarm.common.values.image_reference import without_digest
+from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -117,7 +117,7 @@ def _reasons(
     """Yield a few words for each difference. `stack plan` shows the same differences in full."""
     programs = container_images_of(spec.task_template)
     for image in images_of(spec.task_template):
-        if without_digest(image) in unbuilt:
+        if build_name_of(image) in unbuilt:
             yield "image" if image in programs else "shipped files"
     for line in differences:
         path, _, change = line.partition(": ")

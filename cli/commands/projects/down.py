@@ -164,7 +164,9 @@ async def _remove_services(client: ControlClient, stack: str, rows: Sequence[Ser
     await wait_until_stopped(client, [task.id for task in tasks], notify=echo_stderr)
 
 
-async def _remove_volumes(client: ControlClient, stack: str, volumes: Sequence[StackVolume], declared: set[str]) -> None:
+async def _remove_volumes(
+    client: ControlClient, stack: str, volumes: Sequence[StackVolume], declared: set[str]
+) -> None:
     problems = []
     for result in await remove_stack_volumes(client, stack, volumes, declared=declared) if volumes else ():
         if result.error:

@@ -56,7 +56,7 @@ def service_states_text(stack: DeployedStack, *, failed: str) -> str:
         if row.spec.name == failed:
             text = "has failed" if state.has_stopped else f"is failing ({row.running}/{row.desired} running)"
         elif hold is not None and hold.why:
-            text = f"has not started ({hold.why})"
+            text = "has not started: it waits for its dependencies"
         elif state.is_settled and not row.running and (row.desired or row.completed):
             text = "has completed"
         else:

@@ -9,10 +9,11 @@ from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.pull_policy import PullPolicy, pull_policies
 from pyswarm.cli.projects.image_volumes import add_image_volumes, with_image_volumes
+from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED, NEVER
-from pyswarm.common.values.image_reference import is_pinned_from, without_digest
+from pyswarm.common.values.image_reference import is_pinned_from
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.logins import Login
@@ -111,7 +112,7 @@ class ProjectImages:
 
     def _pulled_images(self, specs: Sequence[ServiceSpec]) -> set[str]:
         images = (image for spec in specs for image in images_of(spec.task_template))
-        return {image for image in images if without_digest(image) not in self._built}
+        return {image for image in images if build_name_of(image) not in self._built}
 
     def _has_new_images(self, specs: Sequence[ServiceSpec]) -> bool:
         deployed = {row.spec.name: images_of(row.spec.task_template) for row in self._rows}

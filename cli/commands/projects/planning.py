@@ -25,7 +25,13 @@ from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
 from pyswarm.cli.projects.mounts import Upload, fetch_deployed
 from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.previews import with_free_ports, with_own_names
-from pyswarm.cli.projects.selection import named_services, reachable, with_dependencies, with_deployed_seeds
+from pyswarm.cli.projects.selection import (
+    build_name_of,
+    named_services,
+    reachable,
+    with_dependencies,
+    with_deployed_seeds,
+)
 from pyswarm.cli.projects.service_state import ServiceState, state_of
 from pyswarm.cli.projects.summary import BuildSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.takeover import check_takeover, detached_data, with_project_label
@@ -33,7 +39,6 @@ from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.specs.content_policy import ContentPolicy
-from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import ServiceSpec, images_of, mounts_of
@@ -116,7 +121,9 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     uploads = _uploads_of(specs, translation) if options.upload_data is None else ()
     builds, unbuilt = await _find_builds(client, translation, specs, uploads, deployed, options)
     # An image that is about to be built again is planned as it runs now.
-    references = {image: f"{image}@{_PLACEHOLDER_DIGEST}" for image in unbuilt} | _deployed_images(deployed, unbuilt)
+    references = {image: f"{image}:latest@{_PLACEHOLDER_DIGEST}" for image in unbuilt} | _deployed_images(
+        deployed, unbuilt
+    )
     references |= {image: status.reference for image, status in builds.items() if status.reference}
     images = ProjectImages(settings, client, translation.project, deployed.rows, pull=options.pull, built=references)
     services = await images.pin(with_images(specs, references), missing_digest=_PLACEHOLDER_DIGEST, dry_run=True)
@@ -176,7 +183,7 @@ async def _find_builds(
 
     Data that the user has not yet agreed to upload is not read.
     """
-    used = {without_digest(image) for spec in specs for image in images_of(spec.task_template)}
+    used = {build_name_of(image) for spec in specs for image in images_of(spec.task_template)}
     volumes = {upload.volume for upload in unconfirmed}
     unread = {mount.seed_image for spec in specs for mount in mounts_of(spec.task_template) if mount.source in volumes}
     file_builds = [build for build in translation.mounts.builds if build.name in used - unread]
@@ -210,7 +217,7 @@ def _without_building(
 
 def _deployed_images(deployed: DeployedStack, names: Collection[str]) -> dict[str, str]:
     images = (image for row in deployed.rows for image in images_of(row.spec.task_template))
-    return {without_digest(image): image for image in images if "@" in image and without_digest(image) in names}
+    return {build_name_of(image): image for image in images if "@" in image and build_name_of(image) in names}
 
 
 def _restart_reasons(deployed: DeployedStack, selected: Collection[str], *, forced: Collection[str]) -> dict[str, str]:

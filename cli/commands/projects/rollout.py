@@ -7,6 +7,7 @@ conditional on the stack's version, so that two commands at once neither merge t
 import asyncio
 import sys
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Final, Literal
 
 import click
@@ -24,17 +25,18 @@ from pyswarm.cli.progress.convergence import Convergence, Goal, ServiceProgress
 from pyswarm.cli.progress.follow import follow, observe
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.images import build_images, with_images
-from pyswarm.cli.projects.selection import deferred_services
+from pyswarm.cli.projects.selection import deferred_services, one_time_steps
 from pyswarm.cli.projects.service_state import ServiceState, should_undo
 from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.dedicated_task import run_together
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, port_problem
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
 from pyswarm.proto.model.spec import ServiceSpec, images_of
 
-_PORT_POLL_SECONDS: Final = 0.5
+_POLL_SECONDS: Final = 0.5
 
 
 class Failure(Struct, frozen=True):
@@ -63,6 +65,7 @@ class Rollout:
         self._options = options
         self._stack = plan.deploy.name
         self._version = plan.deploy.unchanged_since
+        self._steps = one_time_steps(plan.deploy.services)
         self._is_recorded = False
         self._deadline: float | None = None
 
@@ -75,7 +78,8 @@ class Rollout:
         if self._options.wait_seconds:
             self._deadline = SYSTEM_CLOCK.monotonic() + self._options.wait_seconds
         changed = {service.name for service in self._plan.summary.services if service.action != "unchanged"}
-        stages = _stages(deploy, changed, deployed.states.keys())
+        unfinished = {name for name, state in deployed.states.items() if not self._is_done(name, state)}
+        stages = _stages(deploy, changed=changed, unfinished=unfinished, existing=deployed.states.keys())
         for stage in stages:
             changes = await self._apply(stage)
             if stage is stages[-1] and not self._options.wait:
@@ -98,18 +102,27 @@ class Rollout:
             if self._settings.context is None or not unbuilt.isdisjoint(images_of(spec.task_template))
         ]
         if outdated:
-            references = await build_images(
-                self._settings,
-                self._client,
-                plan.builds,
-                pull=self._options.pull == "always",
-                progress="quiet" if self._options.quiet else "auto",
-            )
-            pinned = await plan.images.pin(with_images(outdated, references))
+            pinned = await plan.images.pin(with_images(outdated, await self._build()))
             by_name = {spec.name: spec for spec in without_implied_network_on_windows(pinned, plan.request.parsed)}
             services = [by_name.get(spec.name, spec) for spec in services]
             echo_warnings(plan.images.take_warnings())
         return replace(plan.deploy, services=services, logins=await plan.images.logins(services))
+
+    async def _build(self) -> dict[str, str]:
+        """Return the pinned references of all images. Files are shipped while the Dockerfiles are built."""
+        plan, references = self._plan, dict[str, str]()
+        files = [build for build in plan.summary.builds if build.has_files]
+        if any(build.is_needed for build in files) and not self._options.quiet:
+            click.echo("Uploading files")
+        file_images = {build.image for build in files}
+
+        async def build(*, has_files: bool) -> None:
+            statuses = {name: status for name, status in plan.builds.items() if (name in file_images) == has_files}
+            pull, progress = self._options.pull == "always", "quiet" if has_files or self._options.quiet else "auto"
+            references.update(await build_images(self._settings, self._client, statuses, pull=pull, progress=progress))
+
+        await run_together(partial(build, has_files=False), partial(build, has_files=True))
+        return references
 
     async def _apply(self, deploy: StackDeploy) -> Sequence[StackChange]:
         deploy = replace(deploy, unchanged_since=self._version, amends=deploy.amends or self._is_recorded)
@@ -127,15 +140,18 @@ class Rollout:
         """Wait for the services, and return None if all are up. `states` are from before the changes."""
         undoing: list[Goal] = []
         others: list[Goal] = []
+        updated = {item.name for item in self._plan.summary.services if item.action == "update" and item.replaces_tasks}
         for change in changes:
             state, is_changed = states.get(change.name), change.action != "unchanged"
             if (
                 change.kind != "service"
                 or change.action == "removed"
-                or (state and state.is_settled and not is_changed)
+                or (state and not is_changed and self._is_done(change.name, state))
             ):
                 continue
-            undoes = should_undo(state, is_changed=is_changed, is_recorded=self._is_recorded)
+            undoes = should_undo(
+                state, is_changed=is_changed, is_recorded=self._is_recorded, has_new_tasks=change.name in updated
+            )
             goals = undoing if undoes and self._plan.deployed.rows else others
             goals.append(state.goal if state else Goal(change.id, change.name))
         # A service that was already broken must not end the wait for those that may need undoing.
@@ -147,24 +163,54 @@ class Rollout:
                 return await self._failed(failure, "The services stay as they are now:")
         return None
 
+    def _is_done(self, name: str, state: ServiceState) -> bool:
+        return state.is_settled and not (name in self._steps and state.is_running)
+
     async def _wait(self, goals: Sequence[Goal], *, deadline: float | None) -> Failure | None:
         reporter = _RecordingReporter(is_quiet=self._options.quiet)
         try:
             async with asyncio.timeout(None if deadline is None else deadline - SYSTEM_CLOCK.monotonic()):
-                # The only warning about a converged service is that it does not serve its ports.
-                while await follow(self._client, goals, reporter, stack=self._stack):
-                    if (failure := await self._wait_for_ports(goals, deadline)) is not None:
-                        return failure
+                while True:
+                    # The only warning about a converged service is that it does not serve its ports.
+                    if await follow(self._client, goals, reporter, stack=self._stack):
+                        if (failure := await self._wait_for_ports(goals, deadline)) is not None:
+                            return failure
+                    elif not await self._wait_for_steps(goals):
+                        return None
         except TimeoutError:
             progress = reporter.first(Convergence.WORKING)
+            fallback = next((goal for goal in goals if goal.name in self._steps), goals[0])
             reason = f"it was not up within {self._options.wait_seconds:g} s"
-            goal = next((goal for goal in goals if progress and goal.name == progress.name), goals[0])
+            goal = next((goal for goal in goals if progress and goal.name == progress.name), fallback)
             return Failure(goal, reason, "If it only needs more time, raise --wait-timeout.")
         except FailedPrecondition:
             if (progress := reporter.first(Convergence.FAILED)) is None:
                 raise
             return Failure(next(goal for goal in goals if goal.name == progress.name), progress.note, progress.remedy)
-        return None
+
+    async def _wait_for_steps(self, goals: Sequence[Goal]) -> bool:
+        """Wait until the running tasks of one-time steps end, and return whether a result is still to be checked.
+
+        A step that runs longer than its monitor period has converged, but not completed.
+        """
+        steps = [goal for goal in goals if goal.name in self._steps]
+
+        async def unfinished_tasks() -> dict[str, str]:
+            observations = await observe(self._client, steps, self._stack) if steps else {}
+            return {
+                task.id: goal.name
+                for goal in steps
+                if (service := observations[goal.service_id].service) is not None and service.spec.schedule is None
+                for task in observations[goal.service_id].tasks
+                if task.is_live and task.is_wanted
+            }
+
+        tasks = await unfinished_tasks()
+        for name in () if self._options.quiet else sorted(set(tasks.values())):
+            click.echo(f"{name}: waiting for it to complete")
+        while tasks and tasks.keys() <= (await unfinished_tasks()).keys():
+            await asyncio.sleep(_POLL_SECONDS)
+        return bool(tasks)
 
     async def _wait_for_ports(self, goals: Sequence[Goal], deadline: float | None) -> Failure | None:
         """Give programs that start slowly time to open their ports."""
@@ -187,7 +233,7 @@ class Rollout:
             if goal.name not in reported and not self._options.quiet:
                 click.echo(escape_line(f"{goal.name}: waiting for its port: {problem.cause}"))
             reported.add(goal.name)
-            await asyncio.sleep(_PORT_POLL_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def _undo(self, failure: Failure) -> Outcome:
         states = (await read_stack(self._client, self._stack)).states
@@ -233,9 +279,11 @@ class Rollout:
         )
 
 
-def _stages(deploy: StackDeploy, changed: Collection[str], existing: Collection[str]) -> list[StackDeploy]:
-    """Split a deploy so that changed one-time steps complete before the services that wait for them are updated."""
-    deferred = deferred_services(deploy.services, pending=changed)
+def _stages(
+    deploy: StackDeploy, *, changed: Collection[str], unfinished: Collection[str], existing: Collection[str]
+) -> list[StackDeploy]:
+    """Split a deploy so that one-time steps complete before the services that wait for them are updated."""
+    deferred = deferred_services(deploy.services, pending={*changed, *unfinished})
     if not any(name in changed and name in existing for name in deferred):
         return [deploy]
     first: list[ServiceSpec] = [spec for spec in deploy.services if spec.name not in deferred]

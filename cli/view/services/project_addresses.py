@@ -34,7 +34,7 @@ class Endpoint(Struct, frozen=True):
 
 def endpoints_of(services: Sequence[Service], tasks: TaskList, cluster_host: str) -> Iterator[Endpoint]:
     """`cluster_host` is the address at which the user reaches the cluster."""
-    for service in services:
+    for service in sorted(services, key=lambda service: service.spec.name):
         name = service.spec.name
         for index, port in enumerate(service.ports):
             if port.host_ip:

@@ -144,7 +144,7 @@ def test_a_failed_one_time_step_keeps_its_dependents_from_being_updated(develope
     assert "is unchanged" in developer.ok("up")
 
     tasks = developer.ok("service", "ps", "-q", f"{developer.name}_web")
-    write("echo duplicate column; exit 1", "two")
+    write("sleep 4; echo duplicate column; exit 1", "two")  # it outlasts its monitor period
     assert "| duplicate column" in developer.fails("up")
     assert developer.ok("service", "ps", "-q", f"{developer.name}_web") == tasks
     write("echo done", "two")
@@ -153,16 +153,17 @@ def test_a_failed_one_time_step_keeps_its_dependents_from_being_updated(develope
 
 
 def test_an_interrupted_deploy_that_fails_is_undone_by_the_next_run(developer: Developer) -> None:
-    compose(developer, page_service("web", "one", 8001))
+    compose(developer, page_service("web", "one", 8001), page_service("api", "one", 8002))
     developer.ok("up")
-    compose(developer, shell_service("web", "sleep 0.5; exit 1", "ports: ['8001:80']", "restart: always"))
+    crashing = shell_service("web", "sleep 0.5; exit 1", "ports: ['8001:80']", "restart: always")
+    compose(developer, crashing, page_service("api", "two", 8002))
     with developer.start("up") as process:
         assert process.stdout is not None
         next(line for line in process.stdout if line.startswith(f"{developer.name}_web: "))
-        process.send_signal(signal.SIGINT)
+        process.send_signal(signal.SIGTERM)
         assert "Run the same command again" in process.communicate(timeout=10)[1]
     assert "run their previous version" in developer.fails("up")
-    assert developer.get(developer.url(8001)) == "one\n"
+    assert [developer.get(developer.url(port)) for port in (8001, 8002)] == ["one\n", "one\n"]
 
 
 def test_a_failed_deploy_does_not_undo_a_later_one(developer: Developer) -> None:
