@@ -13,7 +13,7 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.client.stack_volumes import list_stack_volumes
 from pyswarm.cli.compose.parse import StackFile
-from pyswarm.cli.compose.project.copies import as_preview, has_explicit_names, is_preview, within_scope
+from pyswarm.cli.compose.project.copies import as_preview, has_names_or_subnets, is_preview, within_scope
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import from_message
@@ -31,7 +31,7 @@ _REPLACED_NAME: Final = "instead-of-{}"
 
 async def with_own_names(client: ControlClient, project: Project) -> Project:
     """Apply `as_preview` and `within_scope`, given what the stack already uses. Raises InvalidStackFile, SwarmError."""
-    if not is_preview(project) and not has_explicit_names(project):
+    if not is_preview(project) and not has_names_or_subnets(project):
         return project
     templates = [row.service.spec.task_template for row in await client.services(stack=project.name)]
     in_use = {("volumes", mount.source) for template in templates for mount in mounts_of(template)}

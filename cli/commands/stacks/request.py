@@ -103,7 +103,8 @@ def _check_restricted_ports(parsed: StackFile, rows: Sequence[ServiceRow]) -> No
                     "it would be open on every address of every node",
                     "If only other services connect to it, remove the entry; "
                     f"`pyswarm service port-forward {name} {entry.port.target_port}` reaches it from your machine. "
-                    "Otherwise restrict the port with a firewall, then remove the address.",
+                    "Otherwise restrict the port with a firewall, then remove the address. "
+                    "`pyswarm up` serves a port with a loopback address on the nodes' loopback.",
                 )
 
 

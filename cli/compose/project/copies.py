@@ -3,34 +3,35 @@
 A preview is a project that is deployed under another name than its own. cli/projects/previews.py gives it free ports.
 """
 
-import re
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.trees import with_entries, without_keys
+from pyswarm.cli.compose.project.trees import map_at, nodes_at, text_at, with_entries, without_keys
 from pyswarm.cli.compose.reader import Section
 from pyswarm.proto.model.networks import BUILT_IN, HOST
 from pyswarm.proto.model.users import UserSpec
 
 _KINDS: Final = ("volumes", "networks", "secrets", "configs")
+_ADDRESS_KEYS: Final = ("ipv4_address", "ipv6_address")
 _VARIABLE: Final = "${COMPOSE_PROJECT_NAME}"
 
 NamesInUse = Collection[tuple[str, str]]
-"""The kind, such as "volumes", and the name of each object that a stack already uses."""
+"""The kind, such as "volumes" or "subnets", and the name of each object that a stack already uses."""
 
 
 def is_preview(project: Project) -> bool:
     return project.name != project.default_name
 
 
-def has_explicit_names(project: Project) -> bool:
-    top = Section(project.tree, "")
-    return any(entry.text("name") and not _is_external(entry) for kind in _KINDS for _, entry in _entries(top, kind))
+def has_names_or_subnets(project: Project) -> bool:
+    """Whether `within_scope` may change the project."""
+    entries = (entry for kind in _KINDS for _, entry in _entries(Section(project.tree, ""), kind))
+    return any((entry.text("name") or entry.get("ipam")) and not _is_external(entry) for entry in entries)
 
 
 def as_preview(project: Project, in_use: NamesInUse = ()) -> Project:
@@ -45,17 +46,20 @@ def as_preview(project: Project, in_use: NamesInUse = ()) -> Project:
     for location, subject in _shared_objects(top, project.name):
         warnings.add(location, subject, f"is shared with {project.default_name}: this preview uses the same one")
     tree = _with_own_names(project, lambda kind, name, _: (kind, name) not in in_use)
-    return replace(project, tree=_without_subnets(tree, in_use), warnings=(*project.warnings, *warnings.lines()))
+    tree = _without_subnets(tree, in_use, "the main project has that subnet", warnings)
+    return replace(project, tree=tree, warnings=(*project.warnings, *warnings.lines()))
 
 
 def within_scope(project: Project, user: UserSpec | None, in_use: NamesInUse) -> Project:
-    """Replace the names that `user` may not create by the stack's own.
+    """Replace the names that `user` may not create by the stack's own, and leave subnets to the managers.
 
     A stack that already uses the replacement keeps it, whoever deploys: an admin's deploy must find the same volumes.
+    Raises InvalidStackFile.
     """
     warnings, tree = Warnings(), project.tree
     if user is not None and user.is_scoped:
         tree = _with_shared_networks_external(tree, user)
+        tree = _without_subnets(tree, in_use, "your user is limited to stacks, and may not choose a subnet", warnings)
 
     def should_rename(kind: str, name: str, own_name: str) -> bool:
         is_forbidden = user is not None and user.is_scoped and not _is_in_scope(name, user)
@@ -109,19 +113,37 @@ def _with_own_names(project: Project, should_rename: Callable[[str, str, str], b
     return tree
 
 
-def _without_subnets(tree: Table, in_use: NamesInUse) -> Table:
-    """Two networks cannot have one subnet, so the managers choose the preview's."""
-    changes: dict[str, Node] = {
-        key: without_keys(entry.table, ["ipam"])
-        for key, entry in _entries(Section(tree, ""), "networks")
-        if entry.get("ipam") is not None
-        and not any(("subnets", subnet) in in_use for subnet in _subnets(entry.section("ipam")))
-    }
-    return _with_changed_entries(tree, "networks", changes)
+def _without_subnets(tree: Table, in_use: NamesInUse, reason: str, warnings: Warnings) -> Table:
+    """Let the managers choose the subnets that the stack does not have yet. Fixed addresses in them are dropped too."""
+    changes: dict[str, Node] = {}
+    for key, entry in _entries(Section(tree, ""), "networks"):
+        subnets = [text_at(node) for node in nodes_at(entry.table, "ipam.config.*.subnet")]
+        if subnets and not _is_external(entry) and not any(("subnets", subnet) in in_use for subnet in subnets):
+            entry.ignore("ipam", f"{reason}, so the cluster chooses the addresses", warnings)
+            changes[key] = without_keys(entry.table, ["ipam"])
+
+    def without_addresses(uses: Node) -> Node:
+        if not isinstance(uses, Table):
+            return uses
+        tables = {key: use for key, use in uses.entries.items() if key in changes and isinstance(use, Table)}
+        addresses.extend(text_at(use, name) for use in tables.values() for name in _ADDRESS_KEYS)
+        return with_entries(uses, {key: without_keys(use, _ADDRESS_KEYS) for key, use in tables.items()})
+
+    addresses: list[str] = []
+    tree = map_at(_with_changed_entries(tree, "networks", changes), "services.*.networks", without_addresses)
+    for address in filter(None, addresses):
+        if scalar := next((item for item in _scalars(tree.entries["services"]) if _mentions(item.text, address)), None):
+            message = f"the fixed address {address} is used here, but no service can have it: {reason}"
+            raise failure(scalar.location, message, "Use the name of that service instead of its address.")
+    return tree
 
 
-def _subnets(ipam: Section) -> Iterator[str]:
-    return (Section(item, ipam.path).text("subnet") for item in ipam.items("config") if isinstance(item, Table))
+def _scalars(node: Node) -> Iterator[Scalar]:
+    if isinstance(node, Scalar):
+        yield node
+    else:
+        for child in node.items if isinstance(node, Sequence) else node.entries.values():
+            yield from _scalars(child)
 
 
 def _check_devices(top: Section, stack: str, in_use: NamesInUse) -> None:
@@ -156,9 +178,14 @@ def _shared_objects(top: Section, stack: str) -> Iterator[tuple[FilePosition, st
                 yield mount.location, f"the nodes' path {path}"
 
 
-def _mentions(text: str, stack: str) -> bool:
-    """Whether the stack's name is a word in a name or path, as it is where the file has ${COMPOSE_PROJECT_NAME}."""
-    return re.search(rf"(?<![a-zA-Z0-9]){re.escape(stack)}(?![a-zA-Z0-9])", text) is not None
+def _mentions(text: str, word: str) -> bool:
+    """A stack's name is a word in a name or path where the file has ${COMPOSE_PROJECT_NAME}."""
+    before, *others = text.split(word)
+    for after in others:
+        if not before[-1:].isalnum() and not after[:1].isalnum():
+            return True
+        before = after or word
+    return False
 
 
 def _writable_node_path(mount: Node) -> str:

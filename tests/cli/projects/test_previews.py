@@ -65,7 +65,8 @@ def test_a_preview_has_its_own_objects_and_is_warned_of_external_ones(tmp_path: 
         "pr_lan": True,
         "proxy": False,
     }
-    (warning,) = stack.warnings
+    warning, of_subnet = stack.warnings
+    assert "networks.lan.ipam is ignored: the main project has that subnet" in of_subnet
     assert "external volume shared is shared with shop" in warning
     assert "external network proxy" in warning
 
@@ -93,6 +94,22 @@ def test_a_scoped_user_gets_the_stacks_names_and_an_admin_then_keeps_them(tmp_pa
     assert "volume production is named shop_data" in scoped.warnings[0]
     assert volumes(within_scope(project, None, ()))[0] == "production"
     assert volumes(within_scope(project, None, {("volumes", "shop_data")}))[:2] == ["shop_data"] * 2
+
+
+def test_a_fixed_address_is_dropped_with_its_subnet_unless_a_service_needs_it(tmp_path: Path) -> None:
+    text = """
+services:
+  dns: {image: dns, networks: {default: {ipv4_address: 172.20.0.2}}}
+  web: {image: web, environment: {UPSTREAM: "%s:53"}}
+networks: {default: {ipam: {config: [{subnet: 172.20.0.0/24}]}}}
+"""
+    user = UserSpec(stacks=("shop",))
+    stack = parse_project(within_scope(load(tmp_path, text % "172.20.0.25"), user, ()))
+    assert (stack.networks[0].subnets, len(stack.warnings)) == ((), 1)
+    project = load(tmp_path, text % "172.20.0.2")
+    with pytest.raises(InvalidStackFile, match=r"compose\.yaml:4:.*172\.20\.0\.2 is used here"):
+        within_scope(project, user, ())
+    assert parse_project(within_scope(project, user, {("subnets", "172.20.0.0/24")})).networks[0].subnets
 
 
 def spec_of(stack: str, *published: int, host: str = "") -> ServiceSpec:

@@ -63,7 +63,7 @@ services:
     assert_private("one")
 
 
-def test_names_sidecars_fixed_addresses_and_a_preview(developer: Developer) -> None:
+def test_names_sidecars_and_a_preview(developer: Developer) -> None:
     name, preview = developer.name, f"{developer.name}-pr"
     text = f"""
 x-common: &common {{image: {BUSYBOX}, stop_grace_period: 1s}}
@@ -88,9 +88,9 @@ networks: {{default: {{ipam: {{config: [{{subnet: 172.20.0.0/24}}]}}}}}}
 """
     developer.write({"compose.yaml": text})
     developer.ok("up")
-    targets = f"tunnel gateway linked {name}-vpn-1 172.20.0.2 app:81"
+    targets = f"tunnel gateway linked {name}-vpn-1 app:81"
     script = f"for target in {targets}; do wget -qO- http://$target; done"
-    assert developer.ok("service", "exec", f"{name}_client", "sh", "-c", script).split() == ["vpn"] * 5 + [name]
+    assert developer.ok("service", "exec", f"{name}_client", "sh", "-c", script).split() == ["vpn"] * 4 + [name]
     developer.ok("up", "--name", preview)
     services = [json.loads(developer.ok("service", "inspect", f"{stack}_vpn"))[0] for stack in (name, preview)]
     ports = [service["Endpoint"]["Ports"] for service in services]
@@ -99,3 +99,16 @@ networks: {{default: {{ipam: {{config: [{{subnet: 172.20.0.0/24}}]}}}}}}
     assert sources == [f"{name}_data", f"{preview}_data"]
     developer.ok("up", "--name", preview)
     assert json.loads(developer.ok("service", "inspect", f"{preview}_vpn"))[0]["Spec"] == services[1]["Spec"]
+
+
+def test_an_admins_service_answers_at_its_fixed_address(cluster: Cluster, developer: Developer) -> None:
+    text = f"""
+x-common: &common {{image: {BUSYBOX}, stop_grace_period: 1s}}
+services:
+  web: {{<<: *common, command: {httpd("web")}, networks: {{default: {{ipv4_address: 172.20.0.2}}}}}}
+  client: {{<<: *common, command: [sleep, "1000"]}}
+networks: {{default: {{ipam: {{config: [{{subnet: 172.20.0.0/24, ip_range: 172.20.0.128/25}}]}}}}}}
+"""
+    developer.write({"compose.yaml": text})
+    cluster.pyswarm("up", "-f", str(developer.folder / "compose.yaml"))
+    assert developer.ok("service", "exec", f"{developer.name}_client", "wget", "-qO-", "http://172.20.0.2") == "web\n"
