@@ -75,8 +75,9 @@ def write_refusals(
     elif snapshot.stack(stack) is None and is_reserved_stack(snapshot, stack):
         yield Refusal("image", name, "", f"the names of stack {stack} would overlap those of a user's scope", _RENAME)
     elif any(
-        # Whoever next deploys such a service would give this image the service's access.
-        service.stack != stack or any(services.change_refusals(service))
+        # Its next deploy would give this image the service's access, or replace the registry's image that it uses.
+        (service.stack != stack and (current is None or not rights.can_see(service)))
+        or any(services.change_refusals(service))
         for service in snapshot.services()
         if _uses_name(service, name)
     ):

@@ -231,8 +231,9 @@ def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str
     for service in snapshot.services():
         templates = [service.spec.task_template]
         if with_rollbacks:
-            earlier = filter(None, (service.previous_spec, *snapshot.revisions_of_service(service.id)))
-            templates += [without_seeds(version.task_template) for version in earlier]
+            earlier = [revision.task_template for revision in snapshot.revisions_of_service(service.id)]
+            earlier += [service.previous_spec.task_template] if service.previous_spec else []
+            templates += map(without_seeds, earlier)
         used |= {_familiar(image): service.spec.name for template in templates for image in images_of(template)}
     for stack in snapshot.stacks() if with_rollbacks else ():
         used |= {

@@ -20,6 +20,7 @@ VERBS_THAT_LOOK = {
     "Explain",
     "Plan",
     "Backup",
+    "Locate",
     "Ping",
     "Read",
     "Report",

@@ -68,14 +68,14 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
     request, pushes = _request(options, outputs), options.push or any(out.pushes for out in outputs)
     if pushes and not request.tags:
         raise InvalidArgument("cannot push an image without a tag", remedy="Add --tag REGISTRY/NAME.")
-    if settings.is_remote:
+    if settings.context is not None:
         _check_remote_options(options, request, outputs)
     inputs = _collect_inputs(options, request)
     display = BuildDisplay("quiet" if options.quiet else options.progress)
     with ExitStack() as files:
         archives = {out: files.enter_context(_archive(out)) for out in outputs if out.destination}
         file_archives = [archive for out, archive in archives.items() if out.kind != "docker"]
-        if settings.is_remote:
+        if settings.context is not None:
             result = run(_build_in_cluster(settings, request, inputs, display))
         else:
             result = run(_build(settings, request, inputs, display, file_archives))
@@ -106,12 +106,12 @@ def _check_remote_options(options: BuildOptions, request: pb.BuildRequest, outpu
     }
     if option := next((option for option, is_used in used.items() if is_used), ""):
         raise InvalidArgument(
-            f"{option} cannot be used for a build through a manager, which stores its image in the cluster",
+            f"{option} cannot be used for a build through a context, which stores its image in the cluster",
             remedy="Leave it out: services can use the image by its name. Or run the build on a node.",
         )
     if not request.tags:
         raise InvalidArgument(
-            "a build through a manager stores its image in the cluster, and needs a name for it",
+            "a build through a context stores its image in the cluster, and needs a name for it",
             remedy="Add --tag STACK_NAME.",
         )
 

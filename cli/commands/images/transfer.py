@@ -93,7 +93,7 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
     if file is None and sys.stdin.isatty():
         raise InvalidArgument("nothing to load", remedy="Use -i FILE, or redirect an archive to standard input.")
     with nullcontext(sys.stdin.buffer) if file is None else Path(file).open("rb") as archive:
-        if settings.is_remote:
+        if settings.context is not None:
             from pyswarm.cli.commands.images.cluster_images import load_into_cluster
 
             run(load_into_cluster(settings, archive, quiet=quiet))

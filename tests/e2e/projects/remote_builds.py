@@ -49,8 +49,8 @@ def test_a_worker_builds_with_its_cache_and_another_node_runs_the_image(cluster:
     developer.ok("service", "rm", name)
     developer.ok("image", "rm", "--cluster", name)
     assert stored_images(developer) == []
-    records = [json.loads(line) for line in cluster.pyswarm("audit", "ls", "--format=json").splitlines()]
-    actions = {record["action"] for record in records if record["user"] == f"dev-{developer.name}"}
+    records = cluster.pyswarm("audit", f"--user=dev-{developer.name}", "--format=json").splitlines()
+    actions = {json.loads(record)["action"] for record in records}
     assert {"image.build", "image.store", "cluster-image.remove"} <= actions
 
 
