@@ -58,7 +58,7 @@ BackupPolicy: target schedule keep
 BackupStatus: error
 BackupTarget: url key
 Cluster: blacklist
-ClusterImage: name digest keepers holders architecture
+ClusterImage: name digest keepers holders architecture stack inputs_digest built_on
 ClusterSpec: default_address_pools mesh_nodes labels without_effect
 ClusterVolume: options labels copy_id standby_node_id conflict pool_error standby_group replica_node_ids alerts
 ClusterVolume: awaited_node_id set_id snapshot_error
