@@ -16,6 +16,7 @@ from pyswarm.cli.projects.build_inputs import UnexpectedRead, read_inputs, read_
 from pyswarm.cli.projects.builds import ImageBuild
 from pyswarm.cli.projects.images import build_request
 from pyswarm.cli.settings import Settings
+from pyswarm.common.node.capacity import machine_capacity
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -91,6 +92,18 @@ async def test_a_step_beyond_the_memory_limit_is_killed_with_a_remedy(node: Buil
     assert "ran out of memory: a build may use 16MiB" in failure.value.remedy
     assert "x-memory" in failure.value.remedy
     assert outcome.log_text.startswith("1000\n")
+
+
+@on_node
+async def test_a_relayed_step_runs_with_the_nodes_limits(node: BuildHost) -> None:
+    v1 = "memory/memory.limit_in_bytes pids/pids.max cpu/cpu.shares"
+    outcome = BuildOutcome()
+    await relayed_build(
+        node, f"FROM base\nRUN cd /sys/fs/cgroup; cat {v1} 2>/dev/null || cat memory.max pids.max cpu.weight", outcome
+    )
+    memory_bytes, pids, cpu_weight = map(int, outcome.log_text.split())
+    assert 0 < memory_bytes <= machine_capacity().memory_bytes // 2
+    assert (pids, cpu_weight < 100) == (4096, True)
 
 
 @on_node
