@@ -17,13 +17,13 @@ from pyswarm.cli.commands.stacks.compose_files import echo_changes
 from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.external_volumes import declared_names, without_external
-from pyswarm.cli.projects.loading import ProjectOptions, load_project
+from pyswarm.cli.projects.loading import ProjectOptions, load_project, load_project_name
 from pyswarm.cli.projects.takeover import PROJECT_LABEL
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.object_name import stack_service_name
-from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.errors import FailedPrecondition, InvalidStackFile, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 
@@ -69,7 +69,7 @@ def down(
 ) -> None:
     # As in Compose, a name alone selects the whole stack, whatever files the current folder has.
     is_name_only = bool(project_options.name) and project_options == ProjectOptions(name=project_options.name)
-    project = None if is_name_only else load_project(project_options)
+    project = None if is_name_only else _load(project_options)
     removal = _Removal(
         stack=project_options.name if project is None else project.name,
         project=project,
@@ -82,6 +82,15 @@ def down(
     if writes := run(_down(settings, removal)):
         confirm_discarding(writes)
         run(_down(settings, replace(removal, discard_writes=True)))
+
+
+def _load(options: ProjectOptions) -> Project:
+    try:
+        return load_project(options)
+    except InvalidStackFile as error:
+        command = f"pyswarm down --name {load_project_name(options)}"
+        alternative = f"`{command}` reads no files, and removes the services of all profiles."
+        raise InvalidStackFile(error.message, remedy=f"{error.remedy}\n{alternative}".lstrip()) from error
 
 
 async def _down(settings: Settings, removal: _Removal) -> list[str]:

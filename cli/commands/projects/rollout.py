@@ -208,8 +208,10 @@ class Rollout:
         tasks = await unfinished_tasks()
         for name in () if self._options.quiet else sorted(set(tasks.values())):
             click.echo(f"{name}: waiting for it to complete")
-        while tasks and tasks.keys() <= (await unfinished_tasks()).keys():
+        remaining = tasks
+        while tasks and tasks.keys() <= remaining.keys():
             await asyncio.sleep(_POLL_SECONDS)
+            remaining = await unfinished_tasks()
         return bool(tasks)
 
     async def _wait_for_ports(self, goals: Sequence[Goal], deadline: float | None) -> Failure | None:

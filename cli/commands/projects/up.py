@@ -21,7 +21,12 @@ from pyswarm.cli.commands.projects.options import (
     yes_option,
 )
 from pyswarm.cli.commands.projects.planning import DeployedStack, ProjectPlan, UpOptions, plan_project, read_stack
-from pyswarm.cli.commands.projects.written_files import confirm_discarding, describe_loss, describe_writes
+from pyswarm.cli.commands.projects.written_files import (
+    confirm_discarding,
+    describe_discarded,
+    describe_loss,
+    describe_writes,
+)
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
@@ -89,6 +94,7 @@ class _Result(Struct, frozen=True):
 @pass_settings
 def up(
     settings: Settings,
+    /,
     project_options: ProjectOptions,
     format_: str | None,
     yes: bool,
@@ -166,7 +172,8 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
         if outcome.error is not None:
             return _Result(summary, outcome.status, (), outcome.error, outcome.failed_service)
         click.echo(f"Stack {summary.stack} is up." if options.wait else f"Stack {summary.stack} is being deployed.")
-        deployed = await read_stack(client, summary.stack)
+        before, deployed = deployed, await read_stack(client, summary.stack)
+        echo_warnings(describe_discarded(before.tasks, deployed.tasks))
         return _Result(summary, outcome.status, await _echo_addresses(settings, client, plan, deployed, options.wait))
 
 

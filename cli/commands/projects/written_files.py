@@ -1,12 +1,14 @@
 """Ask before `up` or `down` discards what programs have written into shipped folders."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import click
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.projects.options import confirm
+from pyswarm.cli.records import TaskList
+from pyswarm.common.specs.image_mounts import describe_written_files
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import mounts_of
 
@@ -30,6 +32,18 @@ async def describe_writes(client: ControlClient, services: Sequence[Service]) ->
                 more = f" and {task.count - len(paths)} more" if task.count > len(paths) else ""
                 lines.append(f"{task.task_name} wrote {', '.join(paths)}{more}")
     return lines
+
+
+def describe_discarded(before: TaskList, after: TaskList) -> Iterator[str]:
+    """Yield a warning for each task that has run and ended meanwhile, such as a one-time step, and wrote files."""
+    earlier = {task.id for task in before.tasks}
+    for task in after.tasks:
+        service, files = after.services.get(task.service_id), task.status.discarded_files
+        if task.id not in earlier and service is not None and files is not None:
+            yield (
+                f"what service {service.spec.name} wrote into shipped folders ended with its task: "
+                f"{describe_written_files(files)}. To keep such files, mount their directory as data."
+            )
 
 
 def describe_loss(writes: Sequence[str]) -> str:

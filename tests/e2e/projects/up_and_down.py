@@ -218,7 +218,14 @@ def test_a_preview_runs_beside_its_project_and_is_removed_completely(cluster: Cl
     developer.write(SITE)
     developer.ok("up")
     developer.write({"index.html": "proposed\n"})
-    endpoints = json.loads(developer.ok("up", "--name", preview, "--format", "json"))["endpoints"]
+    flags = (
+        "--empty-data",
+        "--discard-writes",
+        "--remove-orphans",
+        "--format",
+        "json",
+    )  # those of the guide's workflow
+    endpoints = json.loads(developer.ok("up", "--name", preview, *flags))["endpoints"]
     (url,) = (endpoint["url"] for endpoint in endpoints if endpoint["service"] == f"{preview}_web")
     assert (developer.get(url), developer.get(developer.url(8001))) == ("proposed\n", "one\n")
     assert "is unchanged" in developer.ok("up", "--name", preview)

@@ -1,0 +1,135 @@
+"""What `up` decides without I/O: which services, in which order, whose data, when to undo, and what it shows."""
+
+import pytest
+from lib.builders import a_service, a_service_spec, a_task
+from msgspec.structs import replace
+
+from pyswarm.cli.progress.convergence import Observation
+from pyswarm.cli.projects.selection import deferred_services, named_services, with_dependencies, with_deployed_seeds
+from pyswarm.cli.projects.service_state import should_undo, state_of
+from pyswarm.cli.projects.summary import Summary, summarize_services
+from pyswarm.cli.projects.takeover import PROJECT_LABEL, check_takeover
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.view.services.project_addresses import endpoints_of
+from pyswarm.cli.view.services.project_plan import summary_text
+from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.objects import UpdateStatus
+from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount, PortConfig, RestartPolicy
+from pyswarm.proto.model.states import MountType, RestartCondition, StartCondition, TaskState, UpdateState
+from pyswarm.proto.v1 import control_pb2 as pb
+
+SPECS = [
+    a_service_spec("shop_db"),
+    a_service_spec("shop_migrate", depends_on=(Dependency("shop_db", StartCondition.HEALTHY),)),
+    a_service_spec("shop_web", depends_on=(Dependency("shop_migrate", StartCondition.COMPLETED),)),
+    a_service_spec("shop_proxy", depends_on=(Dependency("shop_web", StartCondition.STARTED),)),
+]
+
+
+def test_a_named_service_brings_its_dependencies():
+    assert with_dependencies(SPECS, named_services("shop", SPECS, ["web"])) == {"shop_db", "shop_migrate", "shop_web"}
+    with pytest.raises(NotFound, match="no such service: wbe"):
+        named_services("shop", SPECS, ["wbe"])
+
+
+def test_only_what_waits_for_a_pending_step_is_deferred():
+    assert deferred_services(SPECS, pending={"shop_migrate"}) == {"shop_web", "shop_proxy"}
+    assert deferred_services(SPECS, pending={"shop_db", "shop_web"}) == set()
+
+
+def database(volume, *, project=None, image="registry.lab/postgres:16", seed=""):
+    container = ContainerSpec(image, mounts=(Mount(MountType.VOLUME, volume, "/data", seed_image=seed),))
+    return a_service_spec("shop_db", labels={PROJECT_LABEL: project} if project else {}, container=container)
+
+
+def test_a_seed_that_is_no_longer_needed_is_no_change():
+    deployed = database("shop_data", seed="shop_seed:latest")
+    assert with_deployed_seeds([database("shop_data")], {"shop_db": deployed}) == [deployed]
+
+
+@pytest.mark.parametrize(
+    ("deployed", "problem"),
+    [
+        (database("shop_data"), ""),
+        (database("shop_old", project="shop"), ""),
+        (database("shop_data", project="checkout", image="registry.lab/postgres:15"), ""),
+        (database("shop_old"), "would no longer have the volume shop_old at /data"),
+        (database("shop_data", project="blog", image="registry.lab/mysql:8"), "which has the data of mysql"),
+    ],
+)
+def test_a_foreign_stack_is_taken_over_only_if_its_data_stays_in_use(deployed, problem):
+    def check():
+        check_takeover("shop", "shop", [database("shop_data", project="shop")], [deployed], removed=())
+
+    if problem:
+        with pytest.raises(FailedPrecondition, match=problem):
+            check()
+    else:
+        check()
+
+
+def state(task_state, update=UpdateState.UNSET, *, previous_image="registry.lab/web:0", **of_spec):
+    service = a_service("web", **of_spec)
+    previous = a_service_spec("web", image=previous_image) if previous_image else service.spec
+    service = replace(service, update_status=UpdateStatus(update), previous_spec=previous)
+    return state_of(Observation(service, 1, (a_task(state=task_state),)), now=1e9)
+
+
+def test_a_failed_step_has_stopped_and_a_completed_one_is_settled():
+    once = RestartPolicy(condition=RestartCondition.NONE)
+    failed, completed = state(TaskState.FAILED, restart=once), state(TaskState.COMPLETE, restart=once)
+    assert (failed.has_stopped, failed.is_settled) == (True, False)
+    assert not completed.has_stopped
+
+
+@pytest.mark.parametrize(
+    ("before", "is_changed", "is_recorded", "undoes"),
+    [
+        pytest.param(state(TaskState.RUNNING), True, True, True, id="it worked"),
+        pytest.param(None, True, True, True, id="it is new"),
+        pytest.param(state(TaskState.FAILED), True, True, False, id="it was already broken"),
+        pytest.param(state(TaskState.RUNNING), True, False, False, id="it was only reset to the same deployment"),
+        pytest.param(state(TaskState.FAILED, UpdateState.PAUSED), False, False, True, id="up was interrupted"),
+        pytest.param(
+            state(TaskState.RUNNING, UpdateState.ROLLBACK_COMPLETED), True, False, True, id="only it was rolled back"
+        ),
+        pytest.param(
+            state(TaskState.FAILED, UpdateState.PAUSED, previous_image=""), False, False, False, id="a restart failed"
+        ),
+    ],
+)
+def test_a_failure_is_undone_only_if_the_last_deployment_caused_it(before, is_changed, is_recorded, undoes):
+    assert should_undo(before, is_changed=is_changed, is_recorded=is_recorded, has_new_tasks=is_changed) is undoes
+
+
+def test_the_plan_names_builds_that_the_managers_cannot_see_and_hides_values():
+    files = Mount(MountType.IMAGE, "shop_files:latest@sha256:00", "/www")
+    web = a_service_spec("shop_web", container=ContainerSpec("shop_web:latest@sha256:00", mounts=(files,)))
+    specs = [web, SPECS[0], SPECS[1]]
+    changed = pb.PlannedService(
+        change=pb.StackChange(name="shop_db", action="updated"),
+        differences=["task_template.container_spec.env: KEY changed", "task_template.container_spec.args: a -> secret"],
+    )
+    services = summarize_services(
+        specs,
+        pb.StackPlan(services=[changed]),
+        {spec.name: spec for spec in specs},
+        unbuilt={"shop_web", "shop_files"},
+        restarted={},
+    )
+    assert summary_text(Summary("shop", tuple(services))).splitlines() == [
+        "Plan for stack shop:",
+        "  update     service shop_web      image, shipped files",
+        "  update     service shop_db       environment (KEY changed), command",
+        "  unchanged  service shop_migrate",
+    ]
+
+
+def test_addresses_use_the_users_host_and_never_promise_a_loopback_port():
+    ports = (
+        PortConfig(target_port=80, published_port=8080),
+        PortConfig(target_port=5432, published_port=15432, host_ip="127.0.0.1"),
+    )
+    web, database = endpoints_of([a_service("web", ports=ports)], TaskList((), {}, {}, {}), "cluster.example.com")
+    assert str(web) == "http://cluster.example.com:8080 -> web:80"
+    assert (database.url, database.command) == ("tcp://127.0.0.1:15432", "pyswarm service port-forward web 15432:5432")
