@@ -1,6 +1,8 @@
 """Run the commands of docs/tutorial.md on a lab, in their order, and check the results that the page describes."""
 
 import re
+import shutil
+from pathlib import Path
 
 from lib.cluster import Cluster
 from lib.source import ROOT
@@ -15,27 +17,41 @@ def commands_by_step() -> dict[int, list[str]]:
     return {number: commands for number, commands in steps.items() if commands}
 
 
-def test_the_tutorial_works_as_written(cluster: Cluster) -> None:
-    steps = commands_by_step()
+def test_the_readme_starts_with_the_first_commands_of_the_tutorial() -> None:
+    quick_start = (ROOT / "README.md").read_text().partition("## Quick start")[2].partition("\n## ")[0]
+    commands = [command.partition("#")[0].strip() for command in re.findall(r"^\$ (.*)", quick_start, re.MULTILINE)]
+    tutorial = [line.removeprefix("$ ") for line in TUTORIAL.read_text().splitlines()]
+    assert commands[-1] == "pyswarm up"
+    assert commands == [line for line in tutorial if line in commands]
 
-    def run_step(number: int) -> str:
-        return "".join(cluster.lab.host("m1").run("sh", "-c", command).stdout for command in steps.pop(number))
+
+def test_the_tutorial_works_as_written(cluster: Cluster, tmp_path: Path) -> None:
+    steps = commands_by_step()
+    project = shutil.copytree(ROOT / "deploy/examples/hello", tmp_path / "hello")
+    assert (project / "compose.yaml").read_text().partition("\n")[2] in TUTORIAL.read_text()
+    steps[2].remove("cd /tmp/hello")
+
+    def run_step(number: int, *, failures: int = 0) -> str:
+        scripts = [f"cd {project}; exec 2>&1; {command}" for command in steps.pop(number)]
+        results = [cluster.lab.host("m1").run("sh", "-c", script, check=False) for script in scripts]
+        output = "".join(result.stdout for result in results)
+        assert sum(result.returncode != 0 for result in results) == failures, output
+        return output
 
     def hosts_of(service: str) -> list[str]:
         return [replica.host for replica in cluster.running(service)]
 
     def wait_for_replicas_off(host: str) -> None:
-        cluster.until(lambda: len(hosts := hosts_of("hello")) == 3 and host not in hosts, f"3 replicas off {host}")
+        cluster.until(lambda: len(hosts := hosts_of("hello_web")) == 3 and host not in hosts, f"3 replicas off {host}")
 
     # In place of step 1: the fixture has started the lab, and this pushes the image.
     cluster.web_image("1")
     try:
-        assert "image version 1, served by" in run_step(2)
+        assert "<h1>Hello from pyswarm</h1>" in run_step(2)
 
-        first_tasks = {replica.id for replica in cluster.running("hello")}
-        run_step(3)
-        assert first_tasks.isdisjoint(replica.id for replica in cluster.running("hello"))
-        assert "GREETING" not in cluster.pyswarm("service", "inspect", "--format", "{{json .Spec}}", "hello")
+        output = run_step(3, failures=1)
+        assert "| cannot start" in output
+        assert re.findall("<h1>(.*)</h1>", output) == ["Version 2", "Version 2", "Hello from pyswarm"]
 
         run_step(4)
         wait_for_replicas_off("w1")
@@ -55,11 +71,10 @@ def test_the_tutorial_works_as_written(cluster: Cluster) -> None:
     finally:
         # The reader removes the whole lab, but other tests share this one.
         for cleanup in (
-            "service rm hello",
+            "down --name hello --rmi local",
             "service rm picky",
             "node update --availability active w1",
             "node update --label-rm disk w1",
         ):
             cluster.lab.host("m1").run("pyswarm", *cleanup.split(), check=False)
     cluster.recover()
-    cluster.until(lambda: bool(cluster.pyswarm("network", "rm", "demo")), "the network to be removed")
