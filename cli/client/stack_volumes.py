@@ -81,7 +81,7 @@ async def _remove(
         if not response.is_stopping:
             return VolumeRemoval(volume, note=response.note, is_spared=response.is_spared)
         if asyncio.get_running_loop().time() >= deadline:
-            problem = f"volume {volume.name} was not removed: tasks on node {volume.node_name} still use it"
+            problem = f"tasks on node {volume.node_name} still use it"
             return VolumeRemoval(volume, f"{problem}. Repeat the command when they have stopped.")
         await asyncio.sleep(_POLL_SECONDS)
 

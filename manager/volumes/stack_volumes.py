@@ -104,9 +104,14 @@ def only_copies(record: ManagedVolume) -> ManagedVolume:
 def remaining_data(snapshot: Snapshot, name: str, node_id: str) -> str:
     """Describe what the removal of a volume leaves behind, or return ""."""
     copies = [copy for record in _records_on(snapshot, name, node_id) for copy in record.copies]
-    notes = [] if snapshot.node(node_id) else ["its node was removed from the cluster, and may still have the files"]
+    notes = (
+        []
+        if snapshot.node(node_id)
+        else [f"the node of volume {name} has left the cluster, and may still have its files"]
+    )
     notes += [
-        f"its retained copy on node {copy.node_name} stays until `pyswarm volume discard {name} {copy.id}`"
+        f"a retained copy of volume {name} on node {copy.node_name} stays until an admin runs "
+        f"`pyswarm volume discard {name} {copy.id}`"
         for copy in copies
     ]
     return "; ".join(notes)

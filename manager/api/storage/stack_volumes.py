@@ -12,6 +12,7 @@ from typing import Any, Final
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.manager.access.images import is_foreign
 from pyswarm.manager.access.checks import authorize, check_stack_request
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.audit.operations import name_of_node, shorten
@@ -80,7 +81,7 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
         node = snapshot.node(node_id)
         if node is not None and is_lost(node):
             raise FailedPrecondition(
-                f"volume {name} was not removed: its node {node_name(node)} is down",
+                f"its node {node_name(node)} is down",
                 remedy="Repeat the command when the node is back, or after `pyswarm node rm` if it is lost for good.",
             )
         if node is not None and rules.has_stopping_tasks(snapshot, name, node_id):
@@ -103,7 +104,7 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
         answer = await self._ask(node.id, pb.NodeStorageQuery(remove_volume=name, required_stack=required_stack))
         if not (answer.is_removed or answer.has_task_containers or answer.is_spared):
             raise FailedPrecondition(
-                f"volume {name} was not removed: the agent of node {node_name(node)} is too old for that",
+                f"the agent of node {node_name(node)} is too old to remove volumes for the managers",
                 remedy=f"Upgrade the node, or run `pyswarm volume rm {name}` there.",
             )
         return answer
@@ -111,6 +112,8 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
     async def GetImageVolumes(self, request: pb.GetImageVolumesRequest, context: Any) -> pb.GetImageVolumesResponse:
         await self._consensus.read_barrier()
         snapshot = self._store.view
+        if is_foreign(caller_rights(), snapshot, request.reference):
+            return pb.GetImageVolumesResponse()
         services = filter(caller_rights().can_see, filter(None, map(snapshot.service_by_name, request.services)))
         for node_id in nodes_with_image(snapshot, request.reference, services):
             try:

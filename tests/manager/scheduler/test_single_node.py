@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.common.validation.single_node import single_node_problems
+from pyswarm.manager.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.explain.explanation import explain_service
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.schedule import schedule
@@ -15,6 +16,7 @@ from pyswarm.manager.store.changes import Update
 from pyswarm.manager.volumes import sets
 from pyswarm.proto.model.spec import GlobalMode, Mount, ReplicatedJob, ServiceMode, ServiceSpec
 from pyswarm.proto.model.states import Availability, MountType, VolumePolicy
+from pyswarm.proto.model.volumes import OperationKind
 
 X, Y, Z = (Mount(MountType.VOLUME, name * 2, f"/{name}", single_node=True) for name in "xyz")
 
@@ -141,6 +143,19 @@ def test_a_move_takes_the_whole_group_and_holds_back_new_members(world: Operatio
     assert not nodes(world, "acd")
     world.finish()
     assert nodes(world, "acd") == ["n3"] * 4
+
+
+def test_the_group_waits_for_a_removed_node_until_its_volumes_are_restored(world: OperationWorld):
+    world.run(*chain())
+    assert required_volumes_on(world.snapshot, "n1").keys() == {"xx", "yy"}
+    world.remove_node("n1")
+    world.settle()
+    assert not nodes(world, "abc")
+    world.move("n1", "n3", "xx", kind=OperationKind.RESTORE)
+    assert nodes(world, "abc") == ["n3"] * 3
+    assert "Volume yy has no backup" in advice(world, "b")
+    world.move("n1", "n3", "yy", kind=OperationKind.RESTORE)
+    assert nodes(world, "abc") == ["n3"] * 6
 
 
 def test_a_move_is_refused_if_a_member_without_tasks_could_not_follow(world: OperationWorld):
