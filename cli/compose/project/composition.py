@@ -37,6 +37,8 @@ from pyswarm.cli.compose.project.trees import (
 )
 from pyswarm.cli.compose.reader import Section, did_you_mean
 
+_MOUNT_OVERRIDES = "x-pyswarm"
+"""A table whose keys are paths; cli/projects/mounts reads it."""
 _INCLUDE = KnownKeys(frozenset({"path", "project_directory", "env_file"}))
 _EXTENDS = KnownKeys(frozenset({"service", "file"}))
 _RESOURCES = ("services", "networks", "volumes", "secrets", "configs", "models")
@@ -82,12 +84,16 @@ def _compose(files: list[ComposeFile], scope: _Scope, sources: Sources) -> Table
 def _prepared(document: Document, scope: _Scope, sources: Sources) -> Document:
     """Return a document with its variables replaced, in canonical form, and with paths from the project directory."""
     interpolation = Interpolation(scope.environment, is_exact=True)
-    # Top-level extension fields only hold anchors, whose aliases are interpolated where they are used.
-    tree = interpolation.tree(without_keys(document.tree, {key for key in document.tree.entries if key[:2] == "x-"}))
+    # Other top-level extension fields only hold anchors, whose aliases are interpolated where they are used.
+    unused = {key for key in document.tree.entries if key[:2] == "x-" and key != _MOUNT_OVERRIDES}
+    tree = interpolation.tree(without_keys(document.tree, unused))
     assert isinstance(tree, Table)
     interpolation.check_required()
     interpolation.warn(IgnoredDotEnv(), sources.warnings)
     sources.count(tree, tree.location)
+    if scope.directory != "." and isinstance(overrides := tree.entries.get(_MOUNT_OVERRIDES), Table):
+        entries = {joined(scope.directory, path): kind for path, kind in overrides.entries.items()}
+        tree = with_entries(tree, {_MOUNT_OVERRIDES: table_node(entries, overrides.location)})
     return Document(rebased(canonical(tree), scope.directory), document.removals)
 
 
@@ -116,7 +122,7 @@ def _with_includes(document: Document, scope: _Scope, sources: Sources) -> Docum
     top = Section(document.tree, "")
     if "include" not in top.table.entries:
         return document
-    included: dict[str, dict[str, Node]] = {kind: {} for kind in _RESOURCES}
+    included: dict[str, dict[str, Node]] = {kind: {} for kind in (*_RESOURCES, _MOUNT_OVERRIDES)}
     for item in top.items("include"):
         entry = item if isinstance(item, Table) else table_node({"path": item}, item.location)
         project = Section(_included_project(Section(entry, "include"), scope, sources), "")
