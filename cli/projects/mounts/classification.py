@@ -94,7 +94,10 @@ def _classify_directory(source: Source, mounts: Sequence[DeclaredMount]) -> Deci
         return _data("empty")
     if any(map(names.is_database_target, targets)) and not _is_mostly(maintained, names.is_configuration):
         return _data("a database's directory")
-    is_program = source.is_source_tree or _is_mostly(maintained, names.is_program)
+    is_program = source.has_manifest or _is_mostly(maintained, names.is_program)
+    if not is_program and any(map(names.is_named_data, targets)):
+        return _data("its target is named like data")
+    is_program = is_program or source.path == "."
     if _holds_database(source, mounts) and not is_program:
         return _data("holds a database")
     if source.is_ignored or (content and not maintained):
@@ -165,12 +168,13 @@ def _storage_directories(source: Source) -> Iterator[str]:
                 break
             if names.is_storage_directory(name):
                 by_directory.setdefault("/".join(parts[:depth]), []).append(entry)
+    has_programs = any(names.is_program(entry.path) for entry in source.entries)
     for directory, entries in by_directory.items():
         files = [e for e in entries if is_content(e) and not e.is_ignored and not names.is_readme(e.path)]
         is_maintained = any(entry.is_tracked or names.is_program(entry.path) for entry in files)
         # Without git, src/data is more likely a part of the program than ./data is.
-        is_at_top = "/" not in directory and source.is_source_tree and directory != "media"
-        if not files or (is_at_top and not is_maintained):
+        is_at_top = "/" not in directory and directory != "media" and (source.is_source_tree or not has_programs)
+        if not files or (not is_maintained and (is_at_top or names.name_of(directory) == "uploads")):
             yield directory
 
 

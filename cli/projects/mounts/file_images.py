@@ -119,7 +119,7 @@ def images_for(
         )
         is_bundled = is_inside and shipments[path].size_bytes <= _BUNDLED_BYTES_MAX
         groups.setdefault(("" if is_bundled else path, context), []).append(shipments[path])
-    images = {}
+    images: dict[str, ShippedImage] = {}
     for (_, context), group in groups.items():
         paths = [shipment.source.path for shipment in group]
         owner = _owner(group, [mount for mount in mounts if mount.path in paths])

@@ -24,7 +24,7 @@ _DATABASE_EXTENSIONS = _words("db db3 sqlite sqlite3 duckdb rdb aof mdb bolt bol
 
 MANIFESTS: Final = _words(
     "package.json composer.json requirements.txt pyproject.toml setup.py manage.py Gemfile go.mod Cargo.toml pom.xml "
-    "build.gradle build.gradle.kts mix.exs Dockerfile compose.yaml compose.yml docker-compose.yaml docker-compose.yml"
+    "build.gradle build.gradle.kts mix.exs Dockerfile"
 )
 """Files that mark the root of a program's source tree."""
 
@@ -58,7 +58,7 @@ _DATABASE_TARGET = re.compile(
     r"|/bitnami/(postgresql|mysql|mariadb|mongodb|redis))(/|$)"
 )
 _DATA_TARGET = re.compile(r"/var/(lib|log|spool|mail|opt|cache|backups|jenkins_home)(/|$)")
-_CONFIG_TARGET = re.compile(r"/(etc|conf|config|configs|[^/]+\.d)(/|$)")
+_CONFIG_TARGET = re.compile(r"/(etc|conf|config|configs|provisioning|dashboards|[^/]+\.d)(/|$)")
 
 
 def name_of(path: str) -> str:
