@@ -12,8 +12,8 @@ from typing import Any, Final
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.manager.access.images import is_foreign
 from pyswarm.manager.access.checks import authorize, check_stack_request
+from pyswarm.manager.access.images import is_foreign
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.audit.operations import name_of_node, shorten
 from pyswarm.manager.audit.recorder import Recorder
