@@ -19,13 +19,14 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.external_volumes import declared_names, without_external
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, load_project_name
 from pyswarm.cli.projects.takeover import PROJECT_LABEL
-from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidStackFile, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
+from pyswarm.proto.model.states import NodeState
 
 
 class _Removal(Struct, frozen=True, kw_only=True):
@@ -158,8 +159,9 @@ def _echo_plan(removal: _Removal, removed: Sequence[ServiceRow], volumes: Sequen
 
 
 async def _remove_services(client: ControlClient, stack: str, rows: Sequence[ServiceRow], *, is_all: bool) -> None:
-    """Wait until the tasks have stopped. Networks, secrets and configs go with the stack's last service."""
-    tasks = (await client.tasks(service_ids=[row.service.id for row in rows])).tasks if rows else ()
+    """Wait until the tasks on live nodes have stopped. Networks and secrets go with the stack's last service."""
+    listing = await client.tasks(service_ids=[row.service.id for row in rows]) if rows else TaskList((), {}, {}, {})
+    lost = {node.id for node in listing.nodes.values() if node.status.state is NodeState.DOWN}
     if is_all:
         try:
             echo_changes(await client.remove_stack(stack))
@@ -170,7 +172,14 @@ async def _remove_services(client: ControlClient, stack: str, rows: Sequence[Ser
         for row in rows:
             await client.remove_service(row.service.id)
             click.echo(f"Removing service {row.spec.name}")
-    await wait_until_stopped(client, [task.id for task in tasks], notify=echo_stderr)
+    unreachable = {task.node_id for task in listing.tasks if task.node_id in lost and not task.state.is_terminal}
+    echo_warnings(
+        f"node {listing.hostname(node_id)} is down: any tasks that still run there are stopped when it returns"
+        for node_id in sorted(unreachable)
+    )
+    await wait_until_stopped(
+        client, [task.id for task in listing.tasks if task.node_id not in lost], notify=echo_stderr
+    )
 
 
 async def _remove_volumes(

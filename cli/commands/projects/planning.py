@@ -161,8 +161,9 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         summary, unmet = await _with_details(client, summary, translation, selected)
         warnings += unmet
     summary = replace(summary, warnings=tuple(warnings))
-    has_new_specs = any(service.action not in ("unchanged", "restart") for service in summary.services)
-    deploy = replace(deploy if has_new_specs else with_seeds, unchanged_since=planned.version)
+    if all(service.action in ("unchanged", "restart") for service in summary.services):
+        deploy, specs = with_seeds, with_deployed_seeds(specs, deployed.specs)
+    deploy = replace(deploy, unchanged_since=planned.version)
     return ProjectPlan(summary, request, deploy, specs, builds, images, deployed, uploads)
 
 
