@@ -12,6 +12,10 @@ from pyswarm.common.specs.image_mounts import service_without_seeds
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import OutOfSequence
 from pyswarm.proto.model.objects import Deployment, Stack
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, containers_of
+from pyswarm.proto.model.states import UpdateState
+
+_ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
 
 
 def check_unchanged_since(snapshot: Snapshot, name: str, version: int) -> None:
@@ -59,6 +63,26 @@ def after_deploy(
     )
 
 
+def with_running_versions(snapshot: Snapshot, record: Stack) -> Stack:
+    """Correct the rollback target of a new deployment for services that were rolled back from the one it replaces.
+
+    That happens if an update fails after its `up` has exited. `snapshot` is from before the new deployment.
+    """
+    stack = snapshot.stack(record.id)
+    if stack is None or record.deploys == stack.deploys:
+        return record
+    older = {spec.name: spec for spec in stack.previous}
+
+    def running_version(spec: ServiceSpec) -> ServiceSpec:
+        service = snapshot.service_by_name(spec.name)
+        if service is None or service.update_status.state not in _ROLLBACK_STATES or spec.name not in older:
+            return spec
+        is_older = _containers(service.spec) == _containers(older[spec.name]) != _containers(spec)
+        return older[spec.name] if is_older else spec
+
+    return replace(record, previous=tuple(map(running_version, record.previous)))
+
+
 def after_undo(stack: Stack) -> Stack:
     """Return the record as it was before the last deploy, which must have been undoable."""
     assert stack.earlier is not None
@@ -77,6 +101,11 @@ def after_undo(stack: Stack) -> Stack:
 def _differs_only_in_seeds(old: Stack, new: Stack) -> bool:
     old, new = (replace(stack, services=tuple(map(service_without_seeds, stack.services))) for stack in (old, new))
     return old == new
+
+
+def _containers(spec: ServiceSpec) -> list[ContainerSpec]:
+    """Return the containers without what differs between a recorded spec and a resolved one."""
+    return [replace(container, secrets=(), configs=()) for container in containers_of(spec.task_template)]
 
 
 def _is_reordered(old: Stack, new: Stack) -> bool:

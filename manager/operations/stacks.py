@@ -31,7 +31,7 @@ from pyswarm.manager.operations.services import (
     new_service,
     removed_service,
 )
-from pyswarm.manager.operations.stack_history import after_deploy, after_undo, with_retained
+from pyswarm.manager.operations.stack_history import after_deploy, after_undo, with_retained, with_running_versions
 from pyswarm.manager.operations.stack_networks import (
     apply_networks,
     check_no_implicit_detach,
@@ -138,6 +138,8 @@ def apply_stack(
         is_undoable=options.is_undoable and can_store(snapshot, "Stack.earlier"),
         amends=options.amends,
     )
+    if options.is_undoable:
+        record = with_running_versions(snapshot, record)
     changes += _record_and_prune(view, record, steps)
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
 

@@ -6,6 +6,7 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy
+from pyswarm.manager.operations.services import update_service
 from pyswarm.manager.operations.stack_history import check_unchanged_since
 from pyswarm.manager.operations.stacks import DeployOptions, apply_stack, rollback_stack
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
@@ -87,6 +88,15 @@ def test_an_amended_deployment_never_becomes_the_rollback_target(world):
     deploy(world, web=4, options={"amends": True})
     assert roll_back(world, undo=True) == ["web:2"]
     assert roll_back(world) == ["web:1"]
+
+
+def test_a_version_that_a_service_was_rolled_back_from_is_no_rollback_target(world):
+    deploy(world, api=1, web=1)
+    deploy(world, api=2, web=2)
+    web = world.service("shop_web")
+    world.apply(update_service(world.snapshot, web.id, web.version, web.spec, rollback=True).changes)
+    deploy(world, api=3, web=3)
+    assert roll_back(world, undo=True) == ["api:2", "web:1"]
 
 
 def test_retained_services_survive_pruning_and_a_later_rollback(world):
