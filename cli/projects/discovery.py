@@ -55,8 +55,7 @@ class ProjectFolder:
         return "<stdin>" if path == STDIN else _relative(self._absolute(path), Path.cwd())
 
     def _absolute(self, path: str) -> str:
-        if "\0" in path:
-            raise InvalidArgument("a path contains a NUL character", remedy="Remove it.")
+        path = path.replace("\0", "\\0")  # so that it is reported as missing, instead of raising ValueError
         return os.path.normpath(self._directory / os.path.expanduser(path))
 
 

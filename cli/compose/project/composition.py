@@ -163,14 +163,15 @@ def _included_project(entry: Section, scope: _Scope, sources: Sources) -> Table:
     for path, location in env_files:
         name, text = sources.files.display_name(path), sources.read(path, "include.env_file", location)
         values |= parse_dot_env_exactly(name, text, {**values, **scope.environment}, sources.warnings)
-    environment = {**values, **scope.environment}
-    tree = _compose(files, _Scope(directory, environment, scope.including), sources)
-    return with_own_environment(map_at(tree, "services.*.build", partial(_with_context, directory)), environment)
+    own_values = {name: value for name, value in values.items() if name not in scope.environment}
+    tree = _compose(files, _Scope(directory, {**scope.environment, **own_values}, scope.including), sources)
+    return with_own_environment(map_at(tree, "services.*.build", partial(_with_context, directory)), own_values)
 
 
 def _paths(entry: Section, key: str, scope: _Scope) -> Iterator[tuple[str, FilePosition]]:
-    node = entry.get(key)
-    for item in node.items if isinstance(node, Sequence) else filter(None, (node,)):
+    if (node := entry.get(key)) is None:
+        return
+    for item in node.items if isinstance(node, Sequence) else (node,):
         yield joined(scope.directory, entry.text_of(key, item)), item.location
 
 

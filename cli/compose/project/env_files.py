@@ -26,7 +26,7 @@ def with_files_inlined(top: Table, environment: Mapping[str, str], sources: Sour
 
 
 def with_own_environment(top: Table, environment: Mapping[str, str]) -> Table:
-    """Fill in what an included project takes from its `environment`, which the including project does not have."""
+    """Fill in what an included project takes from `environment`, the variables that only its own env files set."""
     top = map_container_tables(top, lambda c: map_at(c.table, "environment", partial(_passed_through, environment)))
     for path in ("secrets.*", "configs.*"):
         top = map_at(top, path, partial(_with_content, environment))

@@ -41,6 +41,7 @@ class Sources:
 
     def read(self, path: str, key: str, location: FilePosition) -> str:
         """Return the text of the file that `key` names at `location`. Raises InvalidStackFile."""
+        path = "./-" if path == "-" else path  # only the command line may name standard input
         try:
             text = self.files.read(path)
         except OSError as error:

@@ -72,7 +72,7 @@ def nodes_at(node: Node, path: str) -> Iterator[Node]:
     if not key:
         yield node
     elif isinstance(node, Table):
-        children = node.entries.values() if key == "*" else filter(None, (node.entries.get(key),))
+        children = node.entries.values() if key == "*" else [node.entries[key]] if key in node.entries else []
         yield from (descendant for child in children for descendant in nodes_at(child, rest))
     elif isinstance(node, Sequence) and key == "*":
         yield from (descendant for child in node.items for descendant in nodes_at(child, rest))
