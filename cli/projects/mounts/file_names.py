@@ -35,7 +35,7 @@ DATABASE_MARKERS: Final = _words(
 """Entries that a database server keeps at the top of its directory."""
 
 NEVER_SHIPPED: Final = (".git", "__pycache__", ".DS_Store", ".*.sw[op]", ".#*")
-"""Patterns for names that change without an edit, and would restart services."""
+"""Patterns for names that change without an edit, and would restart services. Each starts with `.` or `_`."""
 
 DEPENDENCY_DIRECTORIES: Final = _words(
     "node_modules bower_components .venv venv .tox .bundle .gradle .m2 .cache .mypy_cache .pytest_cache .ruff_cache "

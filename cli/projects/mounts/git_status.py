@@ -10,19 +10,36 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from pyswarm.common.dockerfile.patterns import matches
+
 _STAT_BYTES = 40
 _EXTENDED_FLAG = 0x4000
-_TOKEN = re.compile(r"\\.|\[[!^]?+\]?+[^\]]*+\]|\*++|.", re.DOTALL)
+_ANY_DEPTH = "**"
 
 
 class IgnoreRule(NamedTuple):
-    """A line of the ignore file in the directory `base`, which ends with a slash."""
+    """A line of the ignore file in the directory `base`, which ends with a slash.
+
+    `suffix` is the literal end of the last component, which rules out most paths quickly.
+    """
 
     base: str
-    pattern: re.Pattern[str]
-    is_anchored: bool
+    components: tuple[str, ...]
+    suffix: str
     is_negated: bool
     is_for_directories: bool
+
+    def matches(self, path: str) -> bool:
+        names = path[len(self.base) :].split("/")
+        if not matches(names[-1], self.components[-1]):
+            return False
+        consumed = {0}
+        for component in self.components[:-1]:
+            if component == _ANY_DEPTH:
+                consumed = set(range(min(consumed, default=len(names)), len(names)))
+            else:
+                consumed = {count + 1 for count in consumed if count < len(names) and matches(names[count], component)}
+        return len(names) - 1 in consumed
 
 
 class IgnoreState(NamedTuple):
@@ -39,10 +56,8 @@ class IgnoreState(NamedTuple):
         """Return the state of an entry of the entered directory. `path` is absolute, with forward slashes."""
         if self.is_ignored:
             return self
-        name = path.rpartition("/")[2]
         for rule in reversed(self.rules):
-            subject = path[len(rule.base) :] if rule.is_anchored else name
-            if (is_directory or not rule.is_for_directories) and rule.pattern.fullmatch(subject):
+            if path.endswith(rule.suffix) and (is_directory or not rule.is_for_directories) and rule.matches(path):
                 return self._replace(is_ignored=not rule.is_negated)
         return self
 
@@ -104,31 +119,11 @@ def _parse_rule(base: str, line: str) -> IgnoreRule | None:
     glob = text.removeprefix("!").removesuffix("/")
     if not glob or text.startswith("#"):
         return None
-    *parents, last = glob.removeprefix("/").split("/")
-    expression = "".join("(?:[^/]++/)*" if name == "**" else _translate(name) + "/" for name in parents)
-    try:
-        pattern = re.compile(expression + (".+" if last == "**" else _translate(last)), re.DOTALL)
-    except re.error:
-        return None  # such as the range [z-a], which matches nothing in git either
-    return IgnoreRule(base, pattern, "/" in glob, text.startswith("!"), text.endswith("/"))
-
-
-def _translate(name: str) -> str:
-    """Return the regular expression for one component of a pattern."""
-    segments = [""]
-    for token in _TOKEN.findall(name):
-        if token.startswith("*"):
-            segments.append("")
-        elif token.startswith("[") and len(token) > 1:
-            members = token[2:-1] if token[1] in "!^" else token[1:-1]
-            escaped = re.sub(r"[^-\w]|(?<=-)-", lambda match: re.escape(match[0]), members)
-            segments[-1] += f"[^/{escaped}]" if token[1] in "!^" else f"[{escaped}]"
-        else:
-            segments[-1] += "[^/]" if token == "?" else re.escape(token[-1])
-    if len(segments) == 1:
-        return segments[0]
-    # Atomic groups keep a pattern with many stars from backtracking.
-    return segments[0] + "".join(f"(?>[^/]*?{segment})" for segment in segments[1:-1]) + f"[^/]*{segments[-1]}"
+    components = tuple(glob.removeprefix("/").split("/")) if "/" in glob else (_ANY_DEPTH, glob)
+    if components[-1] == _ANY_DEPTH:
+        components += ("*",)  # it matches what is inside a directory, but not the directory
+    suffix = components[-1][max(map(components[-1].rfind, "*?]\\")) + 1 :]
+    return IgnoreRule(base, components, suffix, text.startswith("!"), text.endswith("/"))
 
 
 def _read_tracked(root: Path) -> frozenset[str]:

@@ -2,10 +2,9 @@
 
 import hashlib
 import os
-import re
 import stat
 from collections.abc import Iterator
-from fnmatch import translate
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -19,7 +18,6 @@ from pyswarm.cli.projects.mounts.git_status import GitStatus, IgnoreState
 from pyswarm.cli.projects.mounts.model import MountKind
 from pyswarm.cli.projects.mounts.paths import ProjectPaths
 
-_NEVER_SHIPPED = re.compile("|".join(map(translate, names.NEVER_SHIPPED)))
 _EXPECTED_DATA = ("data", "uploads")
 _SQLITE_MAGIC = b"SQLite format 3\0"
 _HASHED_BYTES_MAX = 4 * 1024**2
@@ -140,7 +138,7 @@ def _list_directory(location: str) -> list[tuple[str, os.stat_result]] | None:
     children = []
     try:
         for name in sorted(os.listdir(location)):
-            if not _NEVER_SHIPPED.match(name):
+            if name[0] not in "._" or not any(fnmatchcase(name, pattern) for pattern in names.NEVER_SHIPPED):
                 try:
                     children.append((name, os.lstat(f"{location}/{name}")))
                 except FileNotFoundError:

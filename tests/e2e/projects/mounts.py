@@ -1,0 +1,57 @@
+"""Relative mounts on a lab: project files roll out when edited, and data outlives edits and `down`."""
+
+from lib.project_lab import BUSYBOX, Developer
+
+COMPOSE = f"""
+services:
+  web:
+    image: {BUSYBOX}
+    user: "1234"
+    init: true
+    command: [httpd, -f, -p, "8080", -h, /app]
+    ports: ["8040:8080"]
+    volumes:
+      - .:/app
+      - /app/node_modules
+      - ./notes:/notes
+      - ./acme.json:/acme.json
+      - ./private.conf:/etc/private.conf:ro
+      - ./conf.d:/etc/conf.d:ro
+      - /scratch
+  writer:
+    image: {BUSYBOX}
+    user: "1234"
+    init: true
+    command: [sleep, "600"]
+    volumes: [./data:/data, ./data/inner:/inner, ./app.db:/app.db]
+"""
+
+
+def test_files_roll_out_and_data_stays(developer: Developer) -> None:
+    def shell(service: str, script: str) -> str:
+        return developer.ok("service", "exec", f"{developer.name}_{service}", "sh", "-ec", script).strip()
+
+    developer.write({"compose.yaml": COMPOSE, "index.html": "one", "data/first": "seed", "app.db": "rows"})
+    developer.write({"private.conf": "secret", "node_modules/local.js": "", "notes/.gitkeep": ""})
+    (developer.folder / "private.conf").chmod(0o600)
+
+    assert "--empty-data" in developer.fails("up")
+    developer.ok("up", "--upload-data")
+    assert developer.get(developer.url(8040)) == "one"
+    assert (
+        shell("web", "cat /etc/private.conf /app/app.db; find /etc/conf.d /app/node_modules -mindepth 1")
+        == "secretrows"
+    )
+    shell("web", "echo note > /notes/a; echo key > /acme.json")
+    shell("writer", "echo written > /data/first; echo nested > /inner/a; echo more >> /app.db; hostname > /data/host")
+    assert developer.get(developer.url(8040, "/data/inner/a")) == "nested\n"
+
+    developer.write({"index.html": "two", "data/first": "local edit"})
+    developer.ok("up")
+    assert developer.get(developer.url(8040)) == "two"
+    assert shell("writer", "hostname") == shell("writer", "cat /data/host")
+
+    developer.ok("down")
+    developer.write({"notes/index.html": "now it looks like a web site"})
+    developer.ok("up")
+    assert shell("web", "cat /notes/* /acme.json /app/data/first /app/app.db") == "note\nkey\nwritten\nrowsmore"
