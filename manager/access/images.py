@@ -65,12 +65,11 @@ def write_refusals(
     rights: Rights, snapshot: Snapshot, services: "ServiceRules", *, name: str, stack: str
 ) -> Iterator[Refusal]:
     """Yield the reason why an operator may not point a normalized name at a new image that `stack` owns."""
-    current = current_image(snapshot, name)
-    if not (stack in _possible_stacks(parse_reference(name)) and rights.has_stack(stack)):
+    if not (stack and rights.has_stack(stack) and stack in _possible_stacks(parse_reference(name))):
         own = f"one of your stacks ({', '.join(rights.scope.stacks)})" if rights.scope else "a stack"
         message = f"an operator may store only images named STACK_NAME, without a registry or path, for {own}"
         yield Refusal("image", name, "", message, "Rename the image, or ask an admin to store it for everyone.")
-    elif current is not None and current.stack != stack:
+    elif (current := current_image(snapshot, name)) is not None and current.stack != stack:
         yield Refusal("image", name, "", "an admin or another stack has stored an image with this name", _RENAME)
     elif snapshot.stack(stack) is None and is_reserved_stack(snapshot, stack):
         yield Refusal("image", name, "", f"the names of stack {stack} would overlap those of a user's scope", _RENAME)

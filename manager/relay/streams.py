@@ -11,6 +11,7 @@ from contextvars import copy_context
 from typing import Any, Final, Literal, TypeVar
 
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.exception_groups import first_error
 from pyswarm.common.rpc.identity import check_caller, current_caller
 from pyswarm.manager.relay.permissions import IMAGE_ACTIONS
 from pyswarm.proto.errors import NotFound, ResourceExhausted, SwarmError, Unavailable
@@ -63,7 +64,12 @@ class Stream:
 
     async def run_as_client(self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` with the client's identity, from one of the agent's calls."""
-        return await asyncio.create_task(work, name="relay-as-client", context=self._client_context.copy())
+        try:
+            async with asyncio.TaskGroup() as group:
+                task = group.create_task(work, name="relay-as-client", context=self._client_context.copy())
+        except ExceptionGroup as failures:
+            raise first_error(failures) from None
+        return task.result()
 
     async def put_output(self, message: bytes) -> None:
         await self._outputs.put(message)

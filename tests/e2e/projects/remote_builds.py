@@ -122,3 +122,21 @@ def test_a_cut_connection_ends_the_build_and_stores_nothing(cluster: Cluster, de
     build(developer, f"{developer.name}_next", f"FROM {BUSYBOX}\n")  # the node runs one build at a time
 
     assert [image.partition(":")[0] for image in stored_images(developer)] == [f"{developer.name}_next"]
+
+
+def test_root_deploys_on_a_manager_and_rebuilds_an_image_whose_only_holder_is_lost(cluster: Cluster) -> None:
+    directory = cluster.lab.directory / "rooted"
+    directory.mkdir()
+    (directory / "Dockerfile").write_text(f'FROM {BUSYBOX}\nRUN date > /built\nCMD ["sleep", "600"]\n')
+    (directory / "compose.yaml").write_text("services: {web: {build: ., stop_grace_period: 0s}}\n")
+    up = ("up", "--file", str(directory / "compose.yaml"))
+    cluster.pyswarm("node", "update", "--availability=drain", "m1")  # so that it does not become a holder
+    cluster.pyswarm(*up, on="m1")
+    cluster.lab.kill("w1")
+    cluster.until(lambda: "w1 (down)" in cluster.pyswarm("image", "ls", "--cluster", "rooted_web"), "w1 is down")
+    cluster.pyswarm("node", "update", "--availability=active", "m1")
+
+    cluster.pyswarm(*up, on="m1")
+
+    assert [replica.host for replica in cluster.running("rooted_web")] == ["m1"]
+    cluster.pyswarm("stack", "rm", "rooted")

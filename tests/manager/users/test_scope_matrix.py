@@ -150,6 +150,9 @@ WITHOUT_STACK = {
 NEED_TASKS = {"NodeStorage.GetNodeStorage", "Relay.Authorize", "Relay.ListProcesses", "Relay.Open"}
 """They need a running agent: tests/manager/relay/test_streams.py calls them in and out of a scope."""
 
+NEED_IMAGES = {"ClusterImages.RemoveClusterImage", "Relay.LocateImageForClient", "Relay.StoreImagesForClient"}
+"""tests/e2e/projects/remote_builds.py calls them in and out of a scope."""
+
 NEED_VOLUMES = {"Volumes.ListManagedVolumes", "StackVolumes.ListStackVolumes", "StackVolumes.RemoveStackVolume"}
 """tests/manager/api/test_volumes.py and tests/e2e/projects/data.py call them in and out of a scope."""
 
@@ -195,7 +198,8 @@ async def respond(channel: grpc.aio.Channel, method: MethodDescriptor, request: 
 
 
 def test_every_method_for_scoped_users_is_covered():
-    assert SCOPED.keys() == REQUESTS.keys() | WITHOUT_STACK | NEED_TASKS | NEED_VOLUMES | NEED_BACKUPS | NEED_ROUTES
+    elsewhere = NEED_TASKS | NEED_IMAGES | NEED_VOLUMES | NEED_BACKUPS | NEED_ROUTES
+    assert SCOPED.keys() == REQUESTS.keys() | WITHOUT_STACK | elsewhere
 
 
 @pytest.mark.parametrize("target", ["leader", "follower"])
