@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.common.specs.gpu_reservations import task_problems, with_gpus_reserved
+from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.engine.docker_json.docker_form import at, docker_spec, is_hidden, without
 from pyswarm.engine.docker_json.read_service import read_service
-from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, without_unused_headers
@@ -81,7 +81,7 @@ def merge_service_update(
         placement = replace(template.placement, platforms=base.task_template.placement.platforms)
         template = replace(template, placement=placement)
     spec = _merged(stored, base, replace(sent, name=sent.name or stored.name, task_template=template))
-    _check_keeps_loopback_ports(stored, spec)
+    check_keeps_loopback_ports(stored, spec)
     # The GPU count per task is a pyswarm-only field, and needs its reservation.
     if any(task_problems(spec.task_template)):
         spec = replace(spec, task_template=with_gpus_reserved(spec.task_template))
@@ -89,21 +89,6 @@ def merge_service_update(
     if at(request.recorded, f"{_CONTAINER}.Privileges.NoNewPrivileges"):
         container = replace(container, new_privileges=False)
     return replace(spec, task_template=replace(spec.task_template, container_spec=container))
-
-
-def _check_keeps_loopback_ports(stored: ServiceSpec, merged: ServiceSpec) -> None:
-    """`docker stack deploy` ignores a port's address, so with the service's own file it would make the port public."""
-    public = [
-        port for port in merged.endpoint_spec.ports if not port.host_ip and port not in stored.endpoint_spec.ports
-    ]
-    for old in stored.endpoint_spec.ports:
-        if old.host_ip and any((port.target_port, port.protocol) == (old.target_port, old.protocol) for port in public):
-            raise InvalidArgument(
-                f"service {stored.name} publishes port {old.target_port}/{old.protocol} only on {old.host_ip}, "
-                "and this update would open it to the network",
-                remedy="Deploy the project with `pyswarm up`. To open the port on purpose, use "
-                "`pyswarm service update --publish-add`.",
-            )
 
 
 def without_manual_scaling(stored: ServiceSpec, merged: ServiceSpec, *, current: int) -> tuple[ServiceSpec, list[str]]:
