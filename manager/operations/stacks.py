@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.platforms import admits_platform, has_same_images, reusable_platforms, with_platforms
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
+from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.operations.cluster_volumes import cluster_volume_steps
 from pyswarm.manager.operations.network_references import with_networks
@@ -117,6 +118,10 @@ def apply_stack(
     specs = [_with_stable_platforms(snapshot, spec) for spec in specs]
     if not leaves_networks:
         check_no_implicit_detach(snapshot, name, specs)
+    if not options.is_undoable:  # only `pyswarm up` sets it, and every version of it honours the addresses of ports
+        for spec in specs:
+            if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == name:
+                check_keeps_loopback_ports(service.spec, spec)
     desired = {service_name.casefold() for service_name in (*(spec.name for spec in specs), *options.retained_services)}
     to_remove = (
         [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in desired] if prune else []
