@@ -30,5 +30,12 @@ def _anonymous_targets(spec: ServiceSpec) -> list[str]:
         for mount in mounts_of(spec.task_template)
         if mount.type is MountType.VOLUME and not mount.source and not mount.read_only
         if mount.volume is None or "device" not in mount.volume.options
+        if not _holds_dependencies(mount.target, spec)
     )
     return list(dict.fromkeys(targets))
+
+
+def _holds_dependencies(target: str, spec: ServiceSpec) -> bool:
+    """Whether a volume shows the image's dependencies next to shipped code. With a name it would keep stale ones."""
+    shipped = [mount.target for mount in mounts_of(spec.task_template) if mount.type is MountType.IMAGE]
+    return any(target.startswith(f"{parent}/") or target.endswith("/node_modules") for parent in shipped)

@@ -35,7 +35,9 @@ def test_files_roll_out_and_data_stays(developer: Developer) -> None:
     developer.write({"private.conf": "secret", "node_modules/local.js": "", "notes/.gitkeep": ""})
     (developer.folder / "private.conf").chmod(0o600)
 
-    assert "--empty-data" in developer.fails("up")
+    refusal = developer.fails("up")
+    assert "--empty-data" in refusal
+    assert "anonymous volume" not in refusal
     developer.ok("up", "--upload-data")
     assert developer.get(developer.url(8040)) == "one"
     assert (

@@ -5,7 +5,7 @@ from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld,
 from msgspec.structs import replace
 
 from pyswarm.proto.model.spec import CronSchedule, Mount, MoveConfig, ReplicatedJob, ServiceSpec
-from pyswarm.proto.model.states import Concurrency, UpdateOrder
+from pyswarm.proto.model.states import Concurrency, MountType, UpdateOrder
 
 CRON = replace(mounting(LOCAL, job=ReplicatedJob()), schedule=CronSchedule("* * * * *", concurrency=Concurrency.ALLOW))
 
@@ -94,3 +94,10 @@ def test_anonymous_volumes_get_one_warning_whose_remedy_saves_the_present_data_f
     world.run(spec)
     (warning,) = world.warnings(spec)
     assert warning.index("pyswarm service cp db:/data") < warning.index("NAME:/data")
+
+
+def test_an_anonymous_volume_that_uncovers_dependencies_in_shipped_code_gets_no_warning():
+    code = replace(LOCAL, type=MountType.IMAGE, source="shop_files", target="/app")
+    volumes = (replace(LOCAL, source="", target=path) for path in ("/app/vendor", "/opt/node_modules", "/data"))
+    (warning,) = VolumeWorld().warnings(mounting(code, *volumes, update=START_FIRST))
+    assert "anonymous volume at /data is" in warning
