@@ -85,8 +85,16 @@ class ClientRemoval(NamedTuple):
 
 Record = Header | Network | Service | Endpoint | ClientRegistration | Removal | ClientRemoval
 
-_KINDS: Final[dict[str, Any]] = {"header": Header, "network": Network, "service": Service, "endpoint": Endpoint}
-_KINDS |= {"admitted": ClientRegistration, "gone": Removal, "dismissed": ClientRemoval}  # as existing files name them
+_KINDS: Final[dict[str, Any]] = {
+    "header": Header,
+    "network": Network,
+    "service": Service,
+    "endpoint": Endpoint,
+    "admitted": ClientRegistration,
+    "gone": Removal,
+    "dismissed": ClientRemoval,
+}
+"""By the names that existing files use."""
 _KIND_NAMES: Final = {kind: name for name, kind in _KINDS.items()}
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 
