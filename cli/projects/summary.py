@@ -105,8 +105,11 @@ def summarize_mounts(
             if mount.type is MountType.VOLUME:
                 expected.setdefault(mount.source, {}).update(dict.fromkeys(service.nodes))
     for row in rows:
-        if row.name in volume_nodes:
-            yield MountSummary(row, tuple(volume_nodes[row.name]))
+        # A name with a placeholder stands for one volume of each replica.
+        prefix, placeholder, _ = row.name.partition("{{")
+        names = [name for name in volume_nodes if name.startswith(prefix)] if placeholder else [row.name]
+        if nodes := dict.fromkeys(node for name in names for node in volume_nodes.get(name, ())):
+            yield MountSummary(row, tuple(nodes))
         else:
             yield MountSummary(row, tuple(expected.get(row.name, ())), is_new=row.name in expected)
 

@@ -5,9 +5,10 @@ from lib.builders import a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Observation
+from pyswarm.cli.projects.mounts import MountKind, MountRow
 from pyswarm.cli.projects.selection import deferred_services, named_services, with_dependencies, with_deployed_seeds
 from pyswarm.cli.projects.service_state import should_undo, state_of
-from pyswarm.cli.projects.summary import Summary, summarize_services
+from pyswarm.cli.projects.summary import Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.takeover import PROJECT_LABEL, check_takeover
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
@@ -123,6 +124,12 @@ def test_the_plan_names_builds_that_the_managers_cannot_see_and_hides_values():
         "  update     service shop_db       environment (KEY changed), command",
         "  unchanged  service shop_migrate",
     ]
+
+
+def test_the_plan_finds_the_existing_volumes_of_each_replica():
+    row = MountRow("db", "", "/data", MountKind.DATA, "", "shop_db-{{.Task.Slot}}")
+    (mount,) = summarize_mounts([row], [], {"shop_db-1": ["w1"], "shop_db-2": ["w2"], "shop_files": ["m1"]})
+    assert (mount.nodes, mount.is_new) == (("w1", "w2"), False)
 
 
 def test_addresses_use_the_users_host_and_never_promise_a_loopback_port():
