@@ -121,3 +121,8 @@ test-images: test-prerequisites
 .PHONY: test-clients
 test-clients: test-prerequisites
 	@$(PY) tests/peers/docker_api/run.py $(OPTIONS)
+
+# The plans of `up` for the public projects of tests/peers/compose_projects.tsv, against Compose. Needs micromamba.
+.PHONY: test-compose-projects
+test-compose-projects: test-prerequisites
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/peers/compose_projects.py $(or $(PROJECTS),$(error set PROJECTS=FOLDER)) $(OPTIONS)
