@@ -11,10 +11,19 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyswarm.common.dockerfile.patterns import matches
+from pyswarm.common.values.text_encoding import encoding_of
 
 _STAT_BYTES = 40
 _EXTENDED_FLAG = 0x4000
 _ANY_DEPTH = "**"
+_CLASSES = {
+    "alnum": "0-9A-Za-z",
+    "alpha": "A-Za-z",
+    "digit": "0-9",
+    "lower": "a-z",
+    "upper": "A-Z",
+    "xdigit": "0-9A-Fa-f",
+}
 
 
 class IgnoreRule(NamedTuple):
@@ -107,7 +116,10 @@ def _read_optional(path: Path) -> bytes:
 
 
 def _read_rules(directory: Path, name: str) -> tuple[IgnoreRule, ...]:
-    lines = os.fsdecode(_read_optional(directory / name)).removeprefix("\ufeff").splitlines()
+    content = _read_optional(directory / name)
+    # PowerShell's `>` writes UTF-16. Git finds no rules in that, but the files that it names must not be uploaded.
+    text = content.decode("utf-16", "replace") if encoding_of(content) == "utf-16" else os.fsdecode(content)
+    lines = text.removeprefix("\ufeff").splitlines()
     base = directory.as_posix().rstrip("/") + "/"
     return tuple(rule for line in lines if (rule := _parse_rule(base, line)) is not None)
 
@@ -119,6 +131,8 @@ def _parse_rule(base: str, line: str) -> IgnoreRule | None:
     glob = text.removeprefix("!").removesuffix("/")
     if not glob or text.startswith("#"):
         return None
+    glob = re.sub(r"\[:([a-z]{5,6}):\]", lambda match: _CLASSES.get(match[1], match[0]), glob)
+    glob = re.sub(r"\*{3,}", _ANY_DEPTH, glob)
     components = tuple(glob.removeprefix("/").split("/")) if "/" in glob else (_ANY_DEPTH, glob)
     if components[-1] == _ANY_DEPTH:
         components += ("*",)  # it matches what is inside a directory, but not the directory

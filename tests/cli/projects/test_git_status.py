@@ -47,6 +47,11 @@ def test_the_same_files_are_ignored_as_by_git(tmp_path: Path) -> None:
     assert ignored(tmp_path, *FILES) == git(tmp_path, "ls-files", "-z", "--others", "--ignored", "--exclude-standard")
 
 
+def test_an_ignore_file_that_powershell_wrote_counts(tmp_path: Path) -> None:
+    (tmp_path / ".gitignore").write_text("*.key\r\n", encoding="utf-16")
+    assert ignored(tmp_path, "a.key", "a.py") == {"a.key"}
+
+
 @pytest.mark.parametrize(("version", "hashes"), [("2", "sha1"), ("3", "sha1"), ("4", "sha1"), ("2", "sha256")])
 def test_tracked_files_are_read_from_every_index_format(tmp_path: Path, version: str, hashes: str) -> None:
     git(tmp_path, "init", f"--object-format={hashes}")
