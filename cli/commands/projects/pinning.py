@@ -58,7 +58,8 @@ class ProjectImages:
 
         groups: dict[str, list[ServiceSpec]] = {}
         for spec in specs:
-            groups.setdefault(NEVER if is_missing(images_of(spec.task_template)) else self._when(spec), []).append(spec)
+            is_unbuilt = is_missing(container_images_of(spec.task_template))
+            groups.setdefault(NEVER if is_unbuilt else self._when(spec), []).append(spec)
         # A credential helper can be slow or ask for a password, so an unchanged project does not run it.
         logins = await self.logins(specs) if ALWAYS in groups or self._has_new_images(specs) else {}
         pinned: dict[str, ServiceSpec] = {}
