@@ -27,6 +27,9 @@ def with_commands_split(container: Section, warnings: Warnings) -> Table:
         if rest.strip("; \t\r\n"):
             predicate = f"ends at its first unquoted ; & | < or >, as in Compose. {_SHELL_REMEDY}"
             warnings.add(node.location, container.name(key), predicate)
+        if any("\xa0" in word for word in words[:1]) or any("\xa0-" in word for word in words):
+            predicate = "has a no-break space, which does not separate words: replace it with a normal space"
+            warnings.add(node.location, container.name(key), predicate)
         items = tuple(text_node(word, node.location) for word in words)
         table = with_entries(table, {key: Sequence(items, node.location)})
     return table

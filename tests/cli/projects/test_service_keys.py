@@ -51,6 +51,11 @@ def test_a_command_is_split_as_compose_splits_it(folder: Folder, command: str, w
     assert (stack.services[0].task_template.container_spec.args, bool(stack.warnings)) == (words, is_cut)
 
 
+def test_a_no_break_space_between_words_gets_a_warning(folder: Folder):
+    assert "no-break space" in with_web(folder, "command: serve now\xa0--fast").stack().warnings[0]
+    assert not with_web(folder, "command: echo 10\xa0km").stack().warnings
+
+
 def test_braces_in_a_variable_are_text_unless_they_name_the_task(folder: Folder):
     spec = web(folder, "environment: ['A={{.Level}} {{ user }}', 'B={{.Task.Slot}}']")
     variables = [render_placeholders(text, {".Task.Slot": "1"}) for text in spec.task_template.container_spec.env]
