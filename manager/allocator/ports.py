@@ -40,7 +40,7 @@ def check_ports(snapshot: Snapshot, spec: ServiceSpec, service_id: str) -> None:
         if holder := next((s for s in holders if s.id != service_id and not is_managed(s.spec)), None):
             raise AlreadyExists(
                 f"port {number} is already published by service {mask_names(holder.spec.name)}",
-                remedy="Publish another port, or remove it from that service.",
+                remedy=f"Publish another port for {spec.name}, or remove it from that service.",
             )
 
 
