@@ -1,18 +1,24 @@
 """A port on a loopback address stays there, whichever client or agent handles it."""
 
+from functools import partial
+
 import pytest
 from lib.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rules.agent_features import LOOPBACK_PORTS, required_features
 from pyswarm.common.rules.engine_features import engine_features
 from pyswarm.common.validation.specs import service_problems
 from pyswarm.engine.docker_json.docker_form import docker_spec
 from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.manager.access.elevation import elevations
+from pyswarm.manager.operations.stacks import DeployOptions, apply_stack
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import EndpointSpec, PortConfig, ServiceSpec
 from pyswarm.proto.v1 import types_pb2
 
@@ -39,6 +45,16 @@ def test_a_docker_client_cannot_drop_the_address() -> None:
     document = docker_spec(spec_with(replace(PORT, host_ip="")))
     with pytest.raises(InvalidArgument, match="would open it to the network"):
         merge_service_update(spec_with(PORT), RecordingObject(document), version=(1, 45))
+
+
+def test_only_up_may_deploy_the_port_without_its_address() -> None:
+    stored = replace(spec_with(PORT), labels={STACK_LABEL: "shop"})
+    snapshot = Snapshot.of(replace(a_service("web"), spec=stored, ports=(PORT,)))
+    public = replace(stored, endpoint_spec=EndpointSpec(ports=(replace(PORT, host_ip=""),)))
+    deploy = partial(apply_stack, snapshot, "shop", [public], prune=False, new_id=SYSTEM_ENTROPY.new_id)
+    with pytest.raises(InvalidArgument, match="would open it to the network"):
+        deploy()
+    assert [change.action for change in deploy(options=DeployOptions(is_undoable=True))[1]] == ["updated"]
 
 
 def test_its_tasks_need_a_feature_that_docker_engine_nodes_lack() -> None:

@@ -85,6 +85,8 @@ def values_of(annotation: Any) -> st.SearchStrategy[Any]:
 def records_of(cls: type[Struct]) -> st.SearchStrategy[Any]:
     hidden = NOT_SENT.get(cls, frozenset())
     fields = {f.name: values_of(f.type) for f in plain_fields(cls) if f.name not in hidden}
+    if cls is spec.PortConfig:  # on the wire, an @ separates the two
+        fields["protocol"] = st.text(st.characters(codec="utf-8", exclude_characters="@"), max_size=4)
     return st.builds(cls, **fields)
 
 

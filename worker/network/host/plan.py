@@ -85,7 +85,7 @@ def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = 
 
 _LOOPBACK_PORTS = {
     "output": "    ip daddr . meta l4proto . th dport vmap @loopback_ports\n",
-    "prerouting": f'    iifname "{MESH}" {FROM_OTHER_LOOPBACK} meta l4proto . th dport vmap @loopback_from_mesh\n',
+    "prerouting": f'    iifname "{MESH}" {FROM_OTHER_LOOPBACK} meta l4proto . th dport vmap @loopback_from_peers\n',
     "postrouting": f'    oifname "{BRIDGE}" {FROM_OTHER_LOOPBACK} ct status dnat masquerade\n',
 }
 """The rules for ports on a loopback address, by chain. Only the node's own processes pass the output hook, whereas a

@@ -22,10 +22,10 @@ from pyswarm.worker.network.mesh.path_addresses import ends_of
 
 PROTOCOLS = ("tcp", "udp", "sctp")
 
-_FROM_MESH = "loopback_from_mesh"
+_FROM_PEERS = "loopback_from_peers"
 _LOOPBACK_MAPS = f"""\
   map loopback_ports {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
-  map {_FROM_MESH} {{ type inet_proto . inet_service : verdict; }}
+  map {_FROM_PEERS} {{ type inet_proto . inet_service : verdict; }}
 """
 
 
@@ -162,7 +162,7 @@ class OpenPorts:
         return "".join([*lines, linked])
 
     def _update_loopback_ports(self, changed: Collection[Port]) -> tuple[str, str]:
-        """Return the deletions from the map `loopback_from_mesh`, and the additions, which need the ports' chains."""
+        """Return the deletions from the map `loopback_from_peers`, and the additions, which need the ports' chains."""
         before = {port.unbound: min(self._on_loopback.get(port.unbound, ()), default=None) for port in changed}
         for port in changed:
             others = self._on_loopback.pop(port.unbound, frozenset()) - {port}
@@ -174,7 +174,7 @@ class OpenPorts:
             deleted += [unbound.key] if old not in (None, new) else []
             added += [_mesh_element(new)] if new is not None and new != old else []
         table = table_of(IPV4)
-        return elements("delete", table, _FROM_MESH, deleted), elements("add", table, _FROM_MESH, added)
+        return elements("delete", table, _FROM_PEERS, deleted), elements("add", table, _FROM_PEERS, added)
 
     def table_script(self, table: Table, family: Family, chains: str) -> str:
         """Return a script that creates a table with these ports and `chains`, which may jump to the DNAT chain `deal`.
@@ -195,7 +195,7 @@ table {table} {{
   }}
 {chains}\
 }}
-{"".join(opened_ports)}{elements("add", table, _FROM_MESH, from_mesh)}"""
+{"".join(opened_ports)}{elements("add", table, _FROM_PEERS, from_mesh)}"""
 
 
 def _has_chain(port: Port, targets: frozenset[Target]) -> bool:

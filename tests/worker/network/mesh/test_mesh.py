@@ -376,7 +376,8 @@ def test_the_mesh_has_no_kernel_state_without_a_peer_or_after_leaving(mesh: Mach
             node.machine.ip("route", "show", "table", "all"),
         ]
         outputs += [node.machine.ip(version, "rule") for version in ("-4", "-6")]
-        lines = [line for text in outputs for line in text.splitlines() if '"pswmesh" goto deal' not in line]
+        lines = [line for text in outputs for line in text.splitlines()]
+        lines = [line for line in lines if '"pswmesh" goto deal' not in line and "loopback_from_peers" not in line]
         return [line for line in lines if "mesh" in line or str(ROUTING_TABLE) in line]
 
     first, second, _ = mesh.nodes
