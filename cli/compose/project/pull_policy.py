@@ -23,7 +23,7 @@ _POLICIES = {
     # The time of the last look-up is not stored, and a look-up is cheap.
     **dict.fromkeys(("always", "refresh", "daily", "weekly"), PullPolicy.ALWAYS),
 }
-_INTERVAL = re.compile(r"every_(?:[0-9]+[wdhms])+")
+_INTERVAL = re.compile(r"every_(?:[0-9]++[wdhms])+")
 
 
 def pull_policies(project: Project) -> dict[str, PullPolicy]:
