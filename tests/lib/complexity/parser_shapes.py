@@ -342,6 +342,9 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/specs/variable_expansion.py:escape_references": variable_expansion.escape_references,
     "common/specs/variable_expansion.py:split_references": lambda text: [*variable_expansion.split_references(text)],
     "common/node_config/parse.py:read_text": lambda t: node_settings.read_text(t.encode()),
+    "common/node_config/parse.py:validate_config_values": lambda t: node_settings.validate_config_values(
+        {"registry-mirrors": t.split("\n")}
+    ),
     "common/values/text_encoding.py:encoding_of": lambda text: encoding_of(text.encode()),
     "common/values/ports.py:without_address": ports.without_address,
     "common/docker_api/container_body/create.py:parse_create_request": _creation,
