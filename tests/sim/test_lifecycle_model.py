@@ -16,7 +16,13 @@ def test_a_seed_repeats_its_steps_and_a_shorter_plan_is_their_beginning():
 def test_a_full_run_has_every_action_and_every_kind_of_storage():
     plans = [plan_of(seed, 40) for seed in range(25)]
     assert {step.action for plan in plans for step in plan.steps} == set(ACTIONS)
-    assert {plan.storage for plan in plans} == {"local", "cluster", "standby"}
+    assert {plan.storage for plan in plans} == {"local", "cluster", "standby", "project"}
+
+
+def test_only_projects_have_the_actions_of_up():
+    plans = [plan_of(seed, 40) for seed in range(8)]
+    assert {plan.storage for plan in plans for step in plan.steps if step.action == "up_edited"} == {"project"}
+    assert {plan_of(seed, 1, only=("move", "preview")).storage for seed in range(4)} == {"project"}
 
 
 @pytest.fixture

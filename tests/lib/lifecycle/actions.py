@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
-from lib.lifecycle.site import DATABASE, SECRET, STACK, VOLUME, WEB
+from lib.lifecycle.site import DATABASE, SECRET, STACK, WEB
 from lib.lifecycle.terminal import Actor, Outcome, Violation
 from lib.lifecycle.world import World
 
@@ -23,6 +23,10 @@ class Turn:
     random: Random
     database: str
     other: str
+
+    @property
+    def volume(self) -> str:
+        return self.world.volume
 
     def attempt(self, *arguments: str) -> Outcome:
         return self.world.attempt(*arguments, actor=self.actor)
@@ -102,7 +106,7 @@ def prune(turn: Turn) -> Outcome:
 
 def back_up(turn: Turn) -> Outcome:
     world, began = turn.world, time.monotonic()
-    outcome = turn.attempt("volume", "backup", VOLUME)
+    outcome = turn.attempt("volume", "backup", turn.volume)
     if outcome.has_succeeded:
         ids = world.history("backup")
         if gone := world.backups.keys() - ids:
@@ -116,7 +120,7 @@ def back_up(turn: Turn) -> Outcome:
 def restore(turn: Turn) -> Outcome:
     world = turn.world
     id = list(world.backups)[-turn.random.randint(1, 3) :][0]
-    outcome = turn.attempt("volume", "restore", "--yes", VOLUME, id)
+    outcome = turn.attempt("volume", "restore", "--yes", turn.volume, id)
     if outcome.has_succeeded:
         world.ledger.restore(world.backups[id], at=time.monotonic())
     return outcome
@@ -125,16 +129,16 @@ def restore(turn: Turn) -> Outcome:
 def return_to_snapshot(turn: Turn) -> Outcome:
     """A `local` volume has no snapshots, which the command must say."""
     world, began, name = turn.world, time.monotonic(), f"before-{turn.random.randrange(10**6)}"
-    if not (outcome := turn.attempt("volume", "snapshot", VOLUME, name)).has_succeeded:
+    if not (outcome := turn.attempt("volume", "snapshot", turn.volume, name)).has_succeeded:
         return outcome
-    if (outcome := turn.attempt("volume", "restore", "--yes", VOLUME, name)).has_succeeded:
+    if (outcome := turn.attempt("volume", "restore", "--yes", turn.volume, name)).has_succeeded:
         world.ledger.restore(world.ledger.source(f"snapshot {name}", at=began), at=time.monotonic())
-        turn.attempt("volume", "discard", "--yes", VOLUME, name)
+        turn.attempt("volume", "discard", "--yes", turn.volume, name)
     return outcome
 
 
 def move(turn: Turn) -> Outcome:
-    return _with_move_recorded(turn, "volume", "move", VOLUME, "--to", turn.other)
+    return _with_move_recorded(turn, "volume", "move", turn.volume, "--to", turn.other)
 
 
 def drain(turn: Turn) -> Outcome | None:

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from lib.lifecycle import actions
 from lib.lifecycle.actions import Action, Turn
-from lib.lifecycle.site import DATABASE, STACK, VOLUME
+from lib.lifecycle.site import DATABASE, STACK
 from lib.lifecycle.terminal import MANAGER, Outcome
 
 _PATIENCE_SECONDS = 10.0
@@ -17,13 +17,13 @@ def redeploy(turn: Turn) -> Outcome:
     removal = turn.attempt("stack", "rm", STACK)
     if not removal.has_succeeded:
         return removal
-    _meanwhile(turn, (_nothing, actions.back_up, _move, _reboot_database_host))
+    _meanwhile(turn, (do_nothing, actions.back_up, move_volume, reboot_database_host))
     return actions.deploy(turn)
 
 
 def scale_to_zero(turn: Turn) -> Outcome:
     turn.attempt("service", "scale", f"{DATABASE}=0")
-    _meanwhile(turn, (actions.prune, actions.prune, actions.back_up, _move, _reboot_database_host))
+    _meanwhile(turn, (actions.prune, actions.prune, actions.back_up, move_volume, reboot_database_host))
     return turn.attempt("service", "scale", f"{DATABASE}=1")
 
 
@@ -32,9 +32,11 @@ def remove_volume(turn: Turn) -> None:
     world = turn.world
     turn.attempt("service", "scale", f"{DATABASE}=0")
     host = world.cluster.lab.host(turn.database)
-    world.cluster.until(lambda: not host.run("pyswarm", "ps", "-aq", f"-fvolume={VOLUME}").stdout, "the task's end")
+    world.cluster.until(
+        lambda: not host.run("pyswarm", "ps", "-aq", f"-fvolume={turn.volume}").stdout, "the task's end"
+    )
     survivors = world.sources_outside(turn.database)
-    if world.terminal.run("volume", "rm", VOLUME, on=turn.database).has_succeeded:
+    if world.terminal.run("volume", "rm", turn.volume, on=turn.database).has_succeeded:
         world.ledger.lose_volume(survivors, at=time.monotonic())
         world.forget_copies()
     turn.attempt("service", "scale", "--detach", f"{DATABASE}=1")
@@ -45,15 +47,22 @@ def power_off(turn: Turn) -> None:
     host = turn.random.choice((turn.database, turn.database, turn.other))
     turn.world.machines.switch_off(host)
     turn.world.machines.wait_until_down(host)
-    commands = (_nothing, _deploy_impatiently, actions.back_up, _move, _remove_database_node, _remove_and_deploy_stack)
+    commands = (
+        do_nothing,
+        _deploy_impatiently,
+        actions.back_up,
+        move_volume,
+        _remove_database_node,
+        _remove_and_deploy_stack,
+    )
     _meanwhile(turn, commands)
 
 
 def interrupt(turn: Turn) -> None:
     """Reboot a machine, the manager included, a moment after an operation has begun."""
     operations = (
-        ("volume", "move", VOLUME, "--to", turn.other, "--detach"),
-        ("volume", "backup", VOLUME, "--detach"),
+        ("volume", "move", turn.volume, "--to", turn.other, "--detach"),
+        ("volume", "backup", turn.volume, "--detach"),
         ("service", "update", "--force", DATABASE, "--detach"),
         ("node", "update", "--availability=drain", turn.database),
     )
@@ -78,7 +87,7 @@ def unmount_disk(turn: Turn) -> None:
     machines.switch_off(turn.database)
     machines.take_disk(turn.database, is_whole_data_root=turn.random.random() < 0.5, is_destroyed=False)
     machines.switch_on(turn.database)
-    _meanwhile(turn, (_nothing, _deploy_impatiently, actions.back_up, actions.prune, _remove_and_deploy_stack))
+    _meanwhile(turn, (do_nothing, _deploy_impatiently, actions.back_up, actions.prune, _remove_and_deploy_stack))
 
 
 def lose_disk(turn: Turn) -> None:
@@ -118,16 +127,16 @@ def _meanwhile(turn: Turn, choices: Sequence[Action]) -> None:
     turn.random.choice(choices)(turn)
 
 
-def _nothing(_: Turn) -> None:
+def do_nothing(_: Turn) -> None:
     """The user only asks `why`."""
 
 
-def _move(turn: Turn) -> Outcome:
+def move_volume(turn: Turn) -> Outcome:
     turn.world.forget_copies()
-    return turn.attempt("volume", "move", VOLUME, "--to", turn.other)
+    return turn.attempt("volume", "move", turn.volume, "--to", turn.other)
 
 
-def _reboot_database_host(turn: Turn) -> None:
+def reboot_database_host(turn: Turn) -> None:
     turn.world.machines.switch_off(turn.database)
     turn.world.machines.switch_on(turn.database)
 
@@ -137,29 +146,25 @@ def _remove_database_node(turn: Turn) -> Outcome:
 
 
 def _remove_and_deploy_stack(turn: Turn) -> Outcome:
-    turn.attempt("stack", "rm", STACK)
+    turn.attempt(*(("down",) if turn.world.is_project else ("stack", "rm", STACK)))
     return turn.world.deploy(turn.actor, "--detach")
 
 
 def _deploy_impatiently(turn: Turn) -> Outcome:
-    terminal = turn.world.terminal
-    terminal.patience_seconds = _PATIENCE_SECONDS
-    try:
+    with turn.world.terminal.interrupting_after(_PATIENCE_SECONDS):
         turn.world.version += 1
         return turn.world.deploy(turn.actor)
-    finally:
-        terminal.patience_seconds = None
 
 
 def _restore_latest(turn: Turn) -> Outcome:
-    outcome = turn.attempt("volume", "restore", "--yes", VOLUME)
+    outcome = turn.attempt("volume", "restore", "--yes", turn.volume)
     if outcome.has_succeeded and not outcome.is_plain_success:
         turn.world.follow_first_remedy(outcome)
     return outcome
 
 
 def _fail_over(turn: Turn) -> Outcome:
-    return turn.attempt("volume", "failover", "--yes", VOLUME)
+    return turn.attempt("volume", "failover", "--yes", turn.volume)
 
 
-_AFTER_LOSS = (_nothing, _deploy_impatiently, actions.back_up, _restore_latest, _fail_over, _remove_and_deploy_stack)
+_AFTER_LOSS = (do_nothing, _deploy_impatiently, actions.back_up, _restore_latest, _fail_over, _remove_and_deploy_stack)

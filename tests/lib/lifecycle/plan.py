@@ -8,12 +8,26 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
-from lib.lifecycle import actions, neighbours, outages
+from lib.lifecycle import actions, image_markers, neighbours, outages, project_actions
 from lib.lifecycle.actions import Action
+from lib.lifecycle.project import PROJECT
 from lib.lifecycle.site import STORAGE
 from lib.lifecycle.terminal import Actor
 
-_OFTEN, _RARELY, _NEVER = 0.5, 0.1, 0.0
+_MOSTLY, _OFTEN, _RARELY, _NEVER = 0.8, 0.5, 0.1, 0.0
+
+_PROJECT_ACTIONS: dict[Action, tuple[int, float]] = {
+    project_actions.up_unchanged: (16, _MOSTLY),
+    project_actions.up_edited: (14, _MOSTLY),
+    project_actions.up_broken: (10, _MOSTLY),
+    project_actions.up_interrupted: (16, _MOSTLY),
+    project_actions.up_and_roll_back: (10, _MOSTLY),
+    project_actions.down_and_up: (12, _MOSTLY),
+    project_actions.up_with_other_data: (14, _MOSTLY),
+    project_actions.preview: (8, _MOSTLY),
+    image_markers.read_marker_in_images: (10, 0.7),
+}
+"""Together they are about half of a project's steps."""
 
 _WEIGHTS_AND_OPERATOR_SHARES: dict[Action, tuple[int, float]] = {
     actions.deploy: (8, _OFTEN),
@@ -42,8 +56,9 @@ _WEIGHTS_AND_OPERATOR_SHARES: dict[Action, tuple[int, float]] = {
     outages.unmount_disk: (2, _RARELY),
     outages.lose_disk: (3, _RARELY),
     outages.lose_machine: (3, _RARELY),
-    neighbours.read_marker: (7, 0.8),
+    neighbours.read_marker: (7, _MOSTLY),
     neighbours.read_what_neighbours_left: (1, _NEVER),
+    **_PROJECT_ACTIONS,
 }
 
 ACTIONS = {action.__name__: action for action in _WEIGHTS_AND_OPERATOR_SHARES}
@@ -66,8 +81,14 @@ class Plan:
 
 
 def plan_of(seed: int, steps: int, *, only: Sequence[str] = ()) -> Plan:
-    """A shorter plan is the beginning of a longer one. Consecutive seeds take the kinds of storage in turn."""
-    random, names = Random(seed), list(only or ACTIONS)
+    """A shorter plan is the beginning of a longer one. Consecutive seeds take the kinds of storage in turn.
+
+    If `only` names an action that needs a project, every seed gets a project.
+    """
+    kinds = (*STORAGE, PROJECT)
+    storage = PROJECT if any(ACTIONS[name] in _PROJECT_ACTIONS for name in only) else kinds[seed % len(kinds)]
+    names = [name for name in only or ACTIONS if storage == PROJECT or ACTIONS[name] not in _PROJECT_ACTIONS]
+    random = Random(seed)
     weights = [_WEIGHTS_AND_OPERATOR_SHARES[ACTIONS[name]][0] for name in names]
 
     def next_step() -> Step:
@@ -75,4 +96,4 @@ def plan_of(seed: int, steps: int, *, only: Sequence[str] = ()) -> Plan:
         is_operator = random.random() < _WEIGHTS_AND_OPERATOR_SHARES[ACTIONS[name]][1]
         return Step(name, Actor.OPERATOR if is_operator else Actor.ADMIN, random.getrandbits(32))
 
-    return Plan(seed, list(STORAGE)[seed % len(STORAGE)], tuple(next_step() for _ in range(steps)))
+    return Plan(seed, storage, tuple(next_step() for _ in range(steps)))

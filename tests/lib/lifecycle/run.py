@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 
 from lib.cluster import Cluster
-from lib.lifecycle import actions, neighbours
+from lib.lifecycle import actions, image_markers, neighbours
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.plan import ACTIONS, Plan, Step
 from lib.lifecycle.removed_fixes import copy_of_sources
@@ -69,6 +69,8 @@ def _lab(without_fix: str) -> Iterator[Lab]:
 def _run_steps(world: World, report: Report) -> None:
     neighbours.deploy_neighbours(world)
     neighbours.back_up_neighbours(world)
+    if world.is_project:
+        image_markers.deploy_wiki(world)
     with world.site.writing():
         world.recover()
         for number, step in enumerate((Step(actions.back_up.__name__, Actor.ADMIN, 0), *report.plan.steps)):

@@ -1,7 +1,6 @@
 """The stack `shop`, PostgreSQL behind a routed web application, and a client that keeps writing rows to it."""
 
 import http.client
-import json
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -31,10 +30,12 @@ STORAGE = {
 }
 """The definitions of the database's volume."""
 
+WEB_COMMAND = (ECHO.command[0], "-S", "/web_app.py")
+
 _WRITE_INTERVAL_SECONDS = 0.4
 
 
-def stack_file(image: str, storage: str, key_file: Path, *, version: str, web: Mapping[str, Any]) -> str:
+def stack_of(image: str, storage: str, key_file: Path, *, version: str, web: Mapping[str, Any]) -> dict[str, Any]:
     """`web` replaces keys of the web service; its `environment` and `update_config` are merged."""
     web = dict(web)
     updates = {"monitor": "1s", "progress_deadline": "30s"}
@@ -50,7 +51,7 @@ def stack_file(image: str, storage: str, key_file: Path, *, version: str, web: M
         },
         "web": {
             "image": image,
-            "entrypoint": [ECHO.command[0], "-S", "/web_app.py"],
+            "entrypoint": WEB_COMMAND,
             "environment": {"VERSION": version, "LISTEN": "0.0.0.0:8000", **web.pop("environment", {})},
             "secrets": ["key"],
             "ports": [f"{DOMAIN}:8000/https"],
@@ -64,15 +65,16 @@ def stack_file(image: str, storage: str, key_file: Path, *, version: str, web: M
         },
     }
     volumes, secrets = {"data": STORAGE[storage]}, {"key": {"file": str(key_file)}}
-    return json.dumps({"services": services, "volumes": volumes, "secrets": secrets})
+    return {"services": services, "volumes": volumes, "secrets": secrets}
 
 
 class Site:
     """The site as a visitor sees it: through the route, from outside the cluster."""
 
-    def __init__(self, client: RouteClient, ledger: Ledger) -> None:
+    def __init__(self, client: RouteClient, ledger: Ledger, *, domain: str = DOMAIN) -> None:
         self._client = client
         self._ledger = ledger
+        self._domain = domain
         self.last_failure = ""
 
     @contextmanager
@@ -95,16 +97,20 @@ class Site:
         """Return the version and the secret of the task that answers."""
         return self._request("GET", "/")
 
+    def add(self, row: int) -> bool:
+        """Return whether the site has acknowledged the row."""
+        return self._request("POST", f"/{row}") is not None
+
     def _write(self, stop: threading.Event) -> None:
         for row in count(1):
-            if self._request("POST", f"/{row}") is not None:
+            if self.add(row):
                 self._ledger.acknowledge(row, at=time.monotonic())
             if stop.wait(_WRITE_INTERVAL_SECONDS):
                 return
 
     def _request(self, method: str, path: str) -> str | None:
         try:
-            with closing(self._client.connection(f"https://{DOMAIN}", timeout_seconds=3)) as connection:
+            with closing(self._client.connection(f"https://{self._domain}", timeout_seconds=3)) as connection:
                 connection.request(method, path)
                 response = connection.getresponse()
                 body = response.read().decode()

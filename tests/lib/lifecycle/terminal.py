@@ -3,6 +3,8 @@
 import re
 import subprocess
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum
 from typing import TextIO
@@ -54,8 +56,17 @@ class Terminal:
         self._transcript = transcript
         self._began = time.monotonic()
         self.operator_credentials = ""
-        self.patience_seconds: float | None = None
-        """If set, a command that takes longer is interrupted. Otherwise one that hangs is a violation."""
+        self.environment: dict[str, str] = {}
+        self._patience_seconds: float | None = None
+
+    @contextmanager
+    def interrupting_after(self, seconds: float) -> Iterator[None]:
+        """Kill the commands that take longer. Outside this block, one that hangs is a violation."""
+        self._patience_seconds = seconds
+        try:
+            yield
+        finally:
+            self._patience_seconds = None
 
     def note(self, line: str) -> None:
         print(f"[{time.monotonic() - self._began:6.1f}] {line}", file=self._transcript, flush=True)
@@ -69,12 +80,12 @@ class Terminal:
             done = host.commands.run(
                 arguments,
                 host=host.require_running().pid,
-                environment=host.environment() | credentials,
-                timeout_seconds=self.patience_seconds or _TIMEOUT_SECONDS,
+                environment=host.environment() | self.environment | credentials,
+                timeout_seconds=self._patience_seconds or _TIMEOUT_SECONDS,
                 input=stdin,
             )
         except subprocess.TimeoutExpired:
-            if self.patience_seconds is None:
+            if self._patience_seconds is None:
                 raise Violation(f"`{command}` did not end within {_TIMEOUT_SECONDS:.0f} s") from None
             self.note("interrupted")
             return Outcome(arguments, on, None)

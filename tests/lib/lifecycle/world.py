@@ -1,5 +1,6 @@
 """One lab with the shop on it, and a user who follows remedies and checks the site after each step."""
 
+import json
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -10,14 +11,16 @@ from lib.cluster import Cluster, records
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.lifecycle.ledger import Ledger, Source
 from lib.lifecycle.machines import Machines
+from lib.lifecycle.project import DATA_VOLUME, PROJECT, UP_OPTIONS, Checkout
 from lib.lifecycle.remedies import NODE, Chore, Remedy, remedies_in
-from lib.lifecycle.site import DATABASE, DOMAIN, IMAGE, STACK, VOLUME, WEB, Site, stack_file
+from lib.lifecycle.site import DATABASE, DOMAIN, IMAGE, STACK, VOLUME, WEB, Site, stack_of
 from lib.lifecycle.terminal import MANAGER, Actor, Outcome, Terminal, Violation
 from lib.route_lab import RouteLab
 from lib.volume_lab import cluster_status
 
 TARGET = "offsite"
 OPERATORS_OTHER_STACK = "tools"
+PREVIEW = f"{STACK}-preview"
 
 _START_SECONDS = 30.0
 """How long the site may take to answer after a success: PostgreSQL starts, or recovers from a backup."""
@@ -32,6 +35,8 @@ class World:
     def __init__(self, cluster: Cluster, storage: str, transcript: TextIO) -> None:
         self.cluster = cluster
         self.storage = storage
+        self.is_project = storage == PROJECT
+        self.volume = DATA_VOLUME if self.is_project else VOLUME
         self.terminal = Terminal(cluster.lab, transcript)
         self.machines = Machines(cluster, self.terminal)
         self.ledger = Ledger()
@@ -40,18 +45,26 @@ class World:
         self.version = 1
         self.key_file = cluster.lab.directory / "key"
         self.remedies_followed = 0
+        self.last_up: tuple[int, int, int, list[Any]] | None = None
+        """The versions of the source, the page and the settings in the last successful `up`, and its specs."""
         self._move_copy: tuple[str, Source] | None = None
         """The id of the node from which the volume moved last, and the copy there."""
         routes = RouteLab(cluster)
         self.image = push_to_lab(cluster.lab, debian_image(IMAGE), "shop:1")
         self._create_operator_and_target()
         self.key_file.write_text("key-0")
-        if not self.deploy(Actor.OPERATOR).has_succeeded:
+        self.checkout = Checkout(cluster.lab.directory / STACK, self.image, self.key_file)
+        # Commands start in the root directory, and `up` caches the hashes of files.
+        self.terminal.environment["COMPOSE_FILE"] = str(self.checkout.compose_file)
+        self.terminal.environment["XDG_CACHE_HOME"] = str(cluster.lab.directory / "cache")
+        if not self.deploy(Actor.OPERATOR, *["--upload-data"] * self.is_project).has_succeeded:
             raise Violation("the first deploy failed")
-        self.site = Site(routes.client(), self.ledger)
+        self.route_client = routes.client()
+        self.site = Site(self.route_client, self.ledger)
 
     def _create_operator_and_target(self) -> None:
         scope = (f"--stack={STACK}", f"--stack={OPERATORS_OTHER_STACK}", f"--domain={DOMAIN}")
+        scope += (f"--stack={STACK}-*", f"--domain={PREVIEW}.test")
         created = self.terminal.require("user", "create", "operator", "--role=operator", *scope, "--credentials")
         self.terminal.operator_credentials = created.strip()
         directory = self.cluster.lab.directory
@@ -62,11 +75,26 @@ class World:
 
     # -- acting
 
-    def deploy(self, actor: Actor, *options: str, web: Mapping[str, Any] | None = None) -> Outcome:
-        file = stack_file(self.image, self.storage, self.key_file, version=f"v{self.version}", web=web or {})
+    def deploy(
+        self, actor: Actor, *options: str, web: Mapping[str, Any] | None = None, files: Mapping[str, str] | None = None
+    ) -> Outcome:
+        """Run `stack deploy`, or `up` for a project. `web` and a project's `files` apply to this deploy only."""
+        if self.is_project:
+            self.checkout.write(version=f"v{self.version}", web=web or {}, files=files or {})
+            return self._up(actor, *(UP_OPTIONS.get(option, option) for option in options))
+        file = json.dumps(stack_of(self.image, self.storage, self.key_file, version=f"v{self.version}", web=web or {}))
         return self.attempt(
             "stack", "deploy", "-q", "--secrets=replace", *options, "-c-", STACK, actor=actor, stdin=file
         )
+
+    def _up(self, actor: Actor, *options: str) -> Outcome:
+        outcome = self.attempt("up", "-q", *options, actor=actor)
+        if outcome.has_succeeded and {"--no-wait", f"--name={PREVIEW}"}.isdisjoint(options):
+            self.last_up = self.version, self.checkout.page, self.checkout.settings, self.specs()
+        return outcome
+
+    def specs(self) -> list[Any]:
+        return [service["Spec"] for service in json.loads(self.cluster.pyswarm("service", "inspect", DATABASE, WEB))]
 
     def attempt(self, *arguments: str, actor: Actor = Actor.ADMIN, on: str = MANAGER, stdin: str = "") -> Outcome:
         """Run a command. If it fails, follow the first remedy that it printed."""
@@ -133,12 +161,12 @@ class World:
 
     def volume_statuses(self) -> str:
         """The command fails while a node is down, but still lists the other nodes' volumes."""
-        listing = ("volume", "ls", "--nodes", f"--filter=name={VOLUME}", "--format={{.Status}}")
+        listing = ("volume", "ls", "--nodes", f"--filter=name={self.volume}", "--format={{.Status}}")
         return self.cluster.lab.host(MANAGER).run("pyswarm", *listing, check=False).stdout
 
     def history(self, kind: str) -> list[str]:
         """Return the ids of the volume's backups, snapshots or copies."""
-        rows = records(self.terminal.require("volume", "history", "--format=json", VOLUME))
+        rows = records(self.terminal.require("volume", "history", "--format=json", self.volume))
         return [row["ID"] for row in rows if row["Type"] == kind]
 
     def record_move(self, node_id: str, *, began: float) -> None:
@@ -151,7 +179,7 @@ class World:
         if self._move_copy is not None and self._move_copy[0] in other_nodes:
             sources.append(self._move_copy[1])
         if self.storage == "standby":
-            asked_at, status = time.monotonic(), cluster_status(self.cluster, VOLUME)
+            asked_at, status = time.monotonic(), cluster_status(self.cluster, self.volume)
             if status.HasField("standby_age_seconds") and not status.problems:
                 sources.append(self.ledger.source("the standby", at=asked_at - status.standby_age_seconds))
         return sources

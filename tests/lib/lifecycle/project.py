@@ -1,0 +1,73 @@
+"""The shop as a Compose project: `web` is built, both services have a shipped file, and the database is in `./data`."""
+
+import json
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from lib.lifecycle.site import STACK, WEB_COMMAND, stack_of
+from lib.postgres import DATA
+
+PROJECT = "project"
+"""The kind of storage of the plans that deploy the shop with `up`."""
+
+DATA_VOLUME = f"{STACK}_dir.data"
+ORIGIN_FILE, FIRST_ORIGIN = "origin.txt", "the first checkout"
+"""A file in `./data`, and the text that it must keep in the cluster."""
+
+START_SCRIPT = f'VERSION="$(cat /app/version.txt) $(cat /page.txt)" exec {" ".join(WEB_COMMAND)}\n'
+
+UP_OPTIONS = {"--prune": "--remove-orphans", "--detach": "--no-wait"}
+"""What options of `stack deploy` are called in `up`."""
+
+
+class Checkout:
+    """The project's folder. `page` and `settings` are the versions of the shipped files of `web` and `db`."""
+
+    def __init__(self, folder: Path, image: str, key_file: Path) -> None:
+        self.compose_file = folder / "compose.yaml"
+        self.page = 1
+        self.settings = 1
+        self._folder = folder
+        self._image = image
+        self._key_file = key_file
+        self.replace_data({ORIGIN_FILE: FIRST_ORIGIN})
+
+    def write(self, *, version: str, web: Mapping[str, Any], files: Mapping[str, str]) -> None:
+        """`web` replaces keys of the web service, and `files` replaces files, until the next call."""
+        regular_files = {
+            "compose.yaml": json.dumps(self._compose(web)),
+            "Dockerfile": f"FROM {self._image}\nCOPY app /app\n",
+            "app/start.sh": START_SCRIPT,
+            "app/version.txt": version,
+            "page.txt": f"page-{self.page}",
+            "db.conf": f"settings-{self.settings}",
+        }
+        write_files(self._folder, {**regular_files, **files})
+
+    def replace_data(self, files: Mapping[str, str]) -> None:
+        """Without files, `./data` is gone."""
+        if (data := self._folder / "data").exists():
+            shutil.rmtree(data)
+        write_files(data, files)
+
+    def _compose(self, web: Mapping[str, Any]) -> dict[str, Any]:
+        web = {
+            "entrypoint": ["sh", "/app/start.sh"],
+            "ports": ["${COMPOSE_PROJECT_NAME}.test:8000/https"],
+            "volumes": ["./page.txt:/page.txt:ro"],
+            **web,
+        }
+        stack = stack_of(self._image, "local", self._key_file, version="", web=web)
+        services = stack["services"]
+        del stack["volumes"], services["web"]["image"]
+        services["web"]["build"] = "."
+        services["db"]["volumes"] = [f"./data:{DATA}", "./db.conf:/db.conf:ro"]
+        return stack
+
+
+def write_files(folder: Path, files: Mapping[str, str]) -> None:
+    for path, text in files.items():
+        (folder / path).parent.mkdir(parents=True, exist_ok=True)
+        (folder / path).write_text(text)
