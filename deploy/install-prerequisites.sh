@@ -2,8 +2,8 @@
 # Install the Debian packages that a node needs, and do nothing if all are installed.
 #
 #     deploy/install-prerequisites.sh
-#     deploy/install-prerequisites.sh [--node] [--lab] [--tests] [PACKAGE...]     install these groups and packages instead
-#     deploy/install-prerequisites.sh --list ...                                  print their names without installing
+#     deploy/install-prerequisites.sh [--node] [--lab] [--tests] [--projects] [PACKAGE...]     install these groups and packages instead
+#     deploy/install-prerequisites.sh --list ...                                               print their names without installing
 #
 # The packages' own services are not started, neither now nor after a boot. Every name must exist in Debian 12, 13 and
 # testing, so none has a version. With PREREQUISITES=installed nothing is checked or installed.
@@ -67,6 +67,8 @@ tests=(
   xz-utils            # compressed archives
   zstd                # unpacks lab state saved by earlier releases
 )
+# Only `make test-projects` needs these. It copies them into the images of its example projects.
+projects=(nginx prometheus-redis-exporter python3-psycopg2 python3-redis redis-server)
 # In Debian 12, Docker's client and its builder are part of docker.io, and these packages do not exist.
 split_from_docker=(docker-buildx docker-cli)
 dpkg-query --listfiles docker.io 2>/dev/null | grep -x /usr/bin/docker >/dev/null || tests+=("${split_from_docker[@]}")
@@ -79,6 +81,7 @@ for word in "$@"; do
     --node) packages+=("${node[@]}") ;;
     --lab) packages+=("${lab[@]}") ;;
     --tests) packages+=("${tests[@]}") ;;
+    --projects) packages+=("${projects[@]}") ;;
     *) packages+=("$word") ;;
   esac
 done

@@ -10,9 +10,10 @@ walks: test-prerequisites
 test-upgrade: test-prerequisites
 	@$(PYTEST) -q tests/e2e/upgrade.py $(OPTIONS)
 
-# The suites that are a directory of tests/e2e. All but the first three need micromamba.
+# The suites that are a directory of tests/e2e. All but the first two need micromamba.
 DIRECTORY_SUITES = test-identity test-operations test-projects test-kubernetes test-volumes test-routes test-windows
 PREPARE_kubernetes = $(PY) tests/lib/manifest_tools.py
+PREPARE_projects = deploy/install-prerequisites.sh --projects && PYTHONPATH=tests $(PY) -c "from peers.docker_api import clients; clients.install()"
 PREPARE_routes = $(PY) tests/lib/manifest_tools.py
 PREPARE_volumes = $(PY) tests/lib/backup_stores.py
 PREPARE_windows = deploy/install-prerequisites.sh binutils wine wine64
@@ -125,4 +126,4 @@ test-clients: test-prerequisites
 # The plans of `up` for the public projects of tests/peers/compose_projects.tsv, against Compose. Needs micromamba.
 .PHONY: test-compose-projects
 test-compose-projects: test-prerequisites
-	@$(PY) tests/run_with_cleanup.py $(PY) tests/peers/compose_projects.py $(or $(PROJECTS),$(error set PROJECTS=FOLDER)) $(OPTIONS)
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/peers/compose_projects.py $(PROJECTS) $(OPTIONS)

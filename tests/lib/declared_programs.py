@@ -26,6 +26,7 @@ _ABSOLUTE_PROGRAM = re.compile(r"(?<![\w./-])(?:/usr(?:/local)?)?/s?bin/[\w.+-]+
 _INSTALL_POLICY = "/usr/sbin/policy-rc.d"
 """A hook of dpkg that belongs to no package; the install script writes it."""
 _SPAWN_EVENTS = frozenset({"subprocess.Popen", "os.exec", "os.posix_spawn"})
+_groups = {"--node", "--lab", "--tests"}
 
 
 class UndeclaredProgram(AssertionError):
@@ -34,7 +35,14 @@ class UndeclaredProgram(AssertionError):
 
 
 def declared_packages() -> list[str]:
-    return _output(str(INSTALL_SCRIPT), "--list", "--node", "--lab", "--tests").split()
+    return _output(str(INSTALL_SCRIPT), "--list", *sorted(_groups)).split()
+
+
+def declare_group(option: str) -> None:
+    """Add a group of the install script for the rest of this run. Only for a suite whose target installs that group."""
+    _groups.add(option)
+    if links := os.environ.get(LINKS_VARIABLE):
+        link_programs(declared_packages(), Path(links))
 
 
 def link_programs(packages: Collection[str], folder: Path) -> None:
@@ -81,7 +89,9 @@ def refuse_absolute_paths(links: Path) -> None:
         if event in _SPAWN_EVENTS:
             for path in _ABSOLUTE_PROGRAM.findall(" ".join(map(os.fsdecode, (arguments[0], *arguments[1])))):
                 if os.path.isfile(path) and os.path.realpath(path) not in declared:
-                    raise UndeclaredProgram(path)
+                    declared.update(map(os.path.realpath, links.iterdir()))  # `declare_group` adds links
+                    if os.path.realpath(path) not in declared:
+                        raise UndeclaredProgram(path)
 
     sys.addaudithook(audit)
 

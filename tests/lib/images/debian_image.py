@@ -39,6 +39,8 @@ class ImageRecipe:
     user: str = ""
     """Runs the command and owns `directories`, with the id `USER_ID`. The default is root."""
     directories: tuple[str, ...] = ()
+    volumes: tuple[str, ...] = ()
+    entrypoint: tuple[str, ...] = ()
     command: tuple[str, ...] = ("/bin/sh",)
     env: tuple[str, ...] = ("PATH=/usr/sbin:/usr/bin:/sbin:/bin",)
     stop_signal: str = "SIGTERM"
@@ -67,6 +69,10 @@ def debian_image(recipe: ImageRecipe) -> Image:
             entry.size = len(content)
             tar.addfile(entry, io.BytesIO(content))
     config = {"Cmd": recipe.command, "Env": recipe.env, "User": recipe.user, "StopSignal": recipe.stop_signal}
+    if recipe.entrypoint:
+        config["Entrypoint"] = recipe.entrypoint
+    if recipe.volumes:
+        config["Volumes"] = {path: {} for path in recipe.volumes}
     return image_of_layer(archive.getvalue(), config, compression_level=1)
 
 

@@ -1,0 +1,5 @@
+services:
+  gateway:
+    ports:
+      - target: 80
+        published: "8050"

@@ -1,0 +1,2 @@
+create table products (name text primary key);
+insert into products values ('teapot');
