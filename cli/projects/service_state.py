@@ -1,6 +1,7 @@
 """Classify a deployed service before `up` changes it, and decide whether a failure is undone (pure)."""
 
 import math
+from collections.abc import Collection, Mapping
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -70,6 +71,16 @@ def should_undo(failed: ServiceState | None, *, is_changed: bool, is_recorded: b
         return True
     # Going back does not help a service that did not work before, and would block a fix of the other services.
     return is_recorded and (failed is None or (failed.is_working and is_changed))
+
+
+def were_rolled_back(
+    names: Collection[str], *, before: Mapping[str, ServiceState], after: Mapping[str, ServiceState]
+) -> bool:
+    """Whether the managers have reverted an update of each of these services that was under way `before`."""
+    return all(
+        name in before and name in after and before[name].has_unfinished_update and after[name].was_rolled_back
+        for name in names
+    )
 
 
 def _has_just_restarted(service: Service, observation: Observation, now: float) -> bool:
