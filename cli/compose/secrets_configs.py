@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.cli.compose.external import is_external, legacy_external_name
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import PAYLOAD, PAYLOAD_USE
 from pyswarm.cli.compose.merge import drop_replaced_by_keys
@@ -51,7 +52,7 @@ def declared_payloads(
     for key in section.table.entries:
         entry = section.section(key)
         entry.check_keys(PAYLOAD, warnings)
-        external, external_name = _external(entry)
+        external, external_name = is_external(entry), legacy_external_name(entry)
         name = entry.text("name") or external_name or (key if external else f"{stack}_{key}")
         names[key] = name
         if external:
@@ -60,13 +61,6 @@ def declared_payloads(
             data = _stack_data(entry, name, stack, environment)
             to_create.append(replace(data, template_driver=entry.text("template_driver")))
     return DeclaredPayloads(names, tuple(to_create))
-
-
-def _external(entry: Section) -> tuple[bool, str]:
-    """Return whether the object is external, and its name. `external: {name: …}` is the older syntax."""
-    if isinstance(entry.get("external"), Table):
-        return True, entry.section("external").text("name")
-    return entry.flag("external"), ""
 
 
 def _ignore_sources(entry: Section, warnings: Warnings) -> None:

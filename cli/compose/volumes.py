@@ -7,7 +7,8 @@ separate copies.
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from pyswarm.cli.compose.document import Table, failure
+from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import VOLUME
 from pyswarm.cli.compose.reader import Section
@@ -48,16 +49,13 @@ def volumes_of(top: Section, *, stack: str, warnings: Warnings) -> Volumes:
 def _volume(section: Section, key: str, stack: str, warnings: Warnings) -> DeclaredVolume:
     entry = section.section(key)
     entry.check_keys(VOLUME, warnings)
-    is_external = isinstance(entry.get("external"), Table) or entry.flag("external")
-    name = entry.text("name") or (key if is_external else f"{stack}_{key}")
-    if isinstance(entry.get("external"), Table):
-        name = entry.section("external").text("name") or name
+    name = name_in_cluster(entry, key=key, stack=stack)
     if not has_placeholder(name):  # otherwise it is validated with the service
         try:
             check_volume_name(name)
         except InvalidArgument as error:
             raise failure(section.table.keys[key], f"{entry.path}: {error.message}", error.remedy) from error
-    if is_external:
+    if is_external(entry):
         _check_external(entry, warnings)
         spec = EXISTING_VOLUME if entry.text("driver") == CLUSTER else None
     elif (spec := _volume_spec(entry)) == VolumeSpec():

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
+from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.trees import map_at, nodes_at, text_at, with_entries, without_keys
@@ -31,7 +32,7 @@ def is_preview(project: Project) -> bool:
 def has_names_or_subnets(project: Project) -> bool:
     """Whether `within_scope` may change the project."""
     entries = (entry for kind in _KINDS for _, entry in _entries(Section(project.tree, ""), kind))
-    return any((entry.text("name") or entry.get("ipam")) and not _is_external(entry) for entry in entries)
+    return any((entry.text("name") or entry.get("ipam")) and not is_external(entry) for entry in entries)
 
 
 def as_preview(project: Project, in_use: NamesInUse = ()) -> Project:
@@ -43,7 +44,7 @@ def as_preview(project: Project, in_use: NamesInUse = ()) -> Project:
         return project
     warnings, top = Warnings(), Section(project.tree, "")
     _check_devices(top, project.name, in_use)
-    for location, subject in _shared_objects(top, project.name):
+    for location, subject in _shared_objects(top, project.name, project.directory):
         warnings.add(location, subject, f"is shared with {project.default_name}: this preview uses the same one")
     tree = _with_own_names(project, lambda kind, name, _: (kind, name) not in in_use)
     tree = _without_subnets(tree, in_use, "the main project has that subnet", warnings)
@@ -92,7 +93,7 @@ def _with_shared_networks_external(tree: Table, user: UserSpec) -> Table:
             {"external": Scalar("true", entry.location)},
         )
         for key, entry in _entries(Section(tree, ""), "networks")
-        if not _is_external(entry) and entry.text("name").casefold() in shared
+        if not is_external(entry) and entry.text("name").casefold() in shared
     }
     return _with_changed_entries(tree, "networks", changes)
 
@@ -101,7 +102,7 @@ def _with_own_names(project: Project, should_rename: Callable[[str, str, str], b
     """Rename to STACK_KEY where `should_rename(kind, name, new name)`. Keys that name one object still do."""
     tree, prefix = project.tree, f"{project.name}_"
     for kind in _KINDS:
-        entries = [(key, entry) for key, entry in _entries(Section(tree, ""), kind) if not _is_external(entry)]
+        entries = [(key, entry) for key, entry in _entries(Section(tree, ""), kind) if not is_external(entry)]
         own_names = {f"{project.default_name}_{key}": prefix + key for key, entry in entries if not entry.text("name")}
         changes: dict[str, Node] = {}
         for key, entry in entries:
@@ -118,7 +119,7 @@ def _without_subnets(tree: Table, in_use: NamesInUse, reason: str, warnings: War
     changes: dict[str, Node] = {}
     for key, entry in _entries(Section(tree, ""), "networks"):
         subnets = [text_at(node) for node in nodes_at(entry.table, "ipam.config.*.subnet")]
-        if subnets and not _is_external(entry) and not any(("subnets", subnet) in in_use for subnet in subnets):
+        if subnets and not is_external(entry) and not any(("subnets", subnet) in in_use for subnet in subnets):
             entry.ignore("ipam", f"{reason}, so the cluster chooses the addresses", warnings)
             changes[key] = without_keys(entry.table, ["ipam"])
 
@@ -163,18 +164,19 @@ def _check_devices(top: Section, stack: str, in_use: NamesInUse) -> None:
             )
 
 
-def _shared_objects(top: Section, stack: str) -> Iterator[tuple[FilePosition, str]]:
+def _shared_objects(top: Section, stack: str, directory: str) -> Iterator[tuple[FilePosition, str]]:
     for kind in _KINDS:
         for key, entry in _entries(top, kind):
-            legacy_name = entry.section("external").text("name") if isinstance(entry.get("external"), Table) else ""
-            name = entry.text("name") or legacy_name or key
-            if _is_external(entry) and not _mentions(name, stack) and name not in BUILT_IN:
+            name = name_in_cluster(entry, key=key, stack=stack)
+            if is_external(entry) and not _mentions(name, stack) and name not in BUILT_IN:
                 yield entry.location, f"external {kind.removesuffix('s')} {name}"
     for _, service in _entries(top, "services"):
         if service.text("network_mode") == HOST:
             yield service.table.keys["network_mode"], "the nodes' own network"
         for mount in service.items("volumes"):
-            if (path := _writable_node_path(mount)) and not _mentions(path, stack):
+            path = _writable_node_path(mount)
+            # A path in the project's directory becomes a volume of the preview, as `./data` does.
+            if path and not _mentions(path, stack) and not f"{path}/".startswith(f"{directory}/"):
                 yield mount.location, f"the nodes' path {path}"
 
 
@@ -195,7 +197,7 @@ def _writable_node_path(mount: Node) -> str:
     else:
         source, *rest = mount.text.split(":") if isinstance(mount, Scalar) else ("",)
         is_read_only = not rest or "ro" in rest[-1].split(",")
-    return source if source.startswith(("/", "~")) and not is_read_only else ""
+    return source if source.startswith("/") and not is_read_only else ""
 
 
 def _entries(top: Section, kind: str) -> list[tuple[str, Section]]:
@@ -203,10 +205,6 @@ def _entries(top: Section, kind: str) -> list[tuple[str, Section]]:
         return []
     section = top.section(kind)
     return [(key, section.section(key)) for key in section.table.entries]
-
-
-def _is_external(entry: Section) -> bool:
-    return isinstance(entry.get("external"), Table) or entry.flag("external")
 
 
 def _with_changed_entries(tree: Table, kind: str, changes: dict[str, Node]) -> Table:

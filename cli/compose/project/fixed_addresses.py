@@ -3,6 +3,7 @@
 from ipaddress import IPv4Address, IPv4Network
 
 from pyswarm.cli.compose.document import Node, Sequence, Table
+from pyswarm.cli.compose.external import is_external
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.trees import (
     nodes_at,
@@ -48,9 +49,8 @@ def _with_reservation(network: Section, service_name: str, use: Section) -> Tabl
     """Return the network with the address among its auxiliary addresses; None unless the stack defines its subnet."""
     ipam, address = network.section("ipam"), use.text(_KEY)
     configs: list[Node] = list(ipam.items("config"))
-    is_external = isinstance(network.get("external"), Table) or network.flag("external")
     for index, config in enumerate(configs):
-        if isinstance(config, Table) and not is_external and _contains(text_at(config, "subnet"), address):
+        if isinstance(config, Table) and not is_external(network) and _contains(text_at(config, "subnet"), address):
             reservation = {virtual_address_key(service_name): text_node(address, use.table.keys[_KEY])}
             auxiliary = with_entries(Section(config, ipam.name("config")).section("aux_addresses").table, reservation)
             configs[index] = with_entries(config, {"aux_addresses": auxiliary})
