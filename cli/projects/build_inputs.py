@@ -125,10 +125,7 @@ def read_inputs(recipe: Recipe, addresses: Mapping[str, str], *, whole_context: 
 def _main_directory(recipe: Recipe, path: Path) -> Directory:
     build = recipe.build
     ignored = directory_of(str(path), recipe.path).ignored if build.ignored is None else build.ignored
-    if build.paths is None or {"", "."} & set(build.paths):
-        return Directory(path.resolve(), ignored)
-    exceptions = (f"!{literal_pattern(name)}" for name in build.paths)
-    return Directory(path.resolve(), ("*", *exceptions, *ignored))
+    return Directory(path.resolve(), ignored)
 
 
 def literal_pattern(path: str) -> str:

@@ -68,9 +68,8 @@ class ImageBuild(Struct, frozen=True, kw_only=True):
     A context is a directory or a URL. A named context may also be `docker-image://IMAGE`, or `service:` and the `name`
     of another build. `dockerfile` is relative to the context; `dockerfile_text` replaces it.
 
-    `paths` limits the main context to some files and directories, given literally and relative to it. `ignored` are
-    patterns that replace those of `.dockerignore`. `aliases` are the normalized names under which Compose would tag the
-    image; other Dockerfiles may use them. `environment` supplies secrets and the SSH agent.
+    `ignored` are patterns that replace those of `.dockerignore`. `aliases` are the normalized names under which Compose
+    would tag the image; other Dockerfiles may use them. `environment` supplies secrets and the SSH agent.
     """
 
     name: str
@@ -78,7 +77,6 @@ class ImageBuild(Struct, frozen=True, kw_only=True):
     context: Path | str
     dockerfile: str = ""
     dockerfile_text: str | None = None
-    paths: tuple[str, ...] | None = None
     ignored: tuple[str, ...] | None = None
     named_contexts: Mapping[str, Path | str] = {}
     arguments: Mapping[str, str] = {}

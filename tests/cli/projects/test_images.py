@@ -10,7 +10,7 @@ from lib.images.build_host import write_files
 
 from pyswarm.cli.client import build as build_client
 from pyswarm.cli.projects import file_hashes
-from pyswarm.cli.projects.build_inputs import read_inputs, read_recipe
+from pyswarm.cli.projects.build_inputs import literal_pattern, read_inputs, read_recipe
 from pyswarm.cli.projects.builds import BuildSecret, ImageBuild
 from pyswarm.cli.projects.images import match_images, with_images
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -88,7 +88,8 @@ def test_a_source_that_is_a_symlink_makes_its_target_an_input(tmp_path: Path) ->
 
 def test_a_build_can_be_limited_to_literal_paths(tmp_path: Path) -> None:
     folder = write_files(tmp_path / "shop", dict.fromkeys(("a/[id] */f", "a/i x/f", "a/other", "b", "c"), "1"))
-    build = build_of(folder, dockerfile_text="FROM scratch\nCOPY . /", paths=("a/[id] *", "b"), ignored=())
+    ignored = ("*", f"!{literal_pattern('a/[id] *')}", "!b")
+    build = build_of(folder, dockerfile_text="FROM scratch\nCOPY . /", ignored=ignored)
     listing = read_inputs(read_recipe(build), {}).directories[""].listing
     assert listing is not None
     assert [entry.path for entry in listing(())] == [b"a", b"a/[id] *", b"a/[id] */f", b"b"]
