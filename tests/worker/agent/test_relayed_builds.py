@@ -95,3 +95,27 @@ async def test_the_client_answers_only_its_own_queries_and_only_on_a_current_run
                 await operations.build(pb.RemoteBuild(), client(), outbox)
     finally:
         await server.stop(None)
+
+
+async def test_a_build_waits_for_the_runtime_of_a_node_that_has_just_booted(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    socket, runtime = tmp_path_factory.mktemp("r") / "s", EchoingRuntime([])
+
+    async def client() -> AsyncIterator[pb.RelayInput]:
+        yield pb.RelayInput()
+
+    async with open_unix_channel(socket) as channel:
+        operations = ImageOperations(
+            runtime=channel, manager=channel, stream_id="", worker_socket=socket, fetch_image=lambda _: asyncio.sleep(0)
+        )
+        build = asyncio.create_task(operations.build(pb.RemoteBuild(), client(), Outbox()))
+        await asyncio.wait([build], timeout=0.05)
+        server = await serve_unix(
+            socket, [lambda server: runtime_pb2_grpc.add_RuntimeServicer_to_server(runtime, server)]
+        )
+        try:
+            with pytest.raises(FailedPrecondition, match="older version"):  # only the runtime can have said so
+                await build
+        finally:
+            await server.stop(None)

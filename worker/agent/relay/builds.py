@@ -43,6 +43,7 @@ _CLIENT_FIELDS: Final = frozenset(
 _ADMIN_SCOPE: Final = "(cluster)"
 """The cache scope of images that no stack owns. It is not a valid stack name."""
 
+_RUNTIME_START_SECONDS: Final = 30.0
 _NETWORK_TIMEOUT_SECONDS: Final = 60.0
 _QUEUED_REPLIES_MAX: Final = 8
 
@@ -101,7 +102,10 @@ class ImageOperations:
 
     async def _check_runtime(self) -> None:
         """An older runtime would ignore `is_relayed`, and build with the rights of root on this node."""
-        version = await runtime_pb2_grpc.RuntimeStub(self._runtime).GetVersion(runtime_pb2.GetVersionRequest())
+        # After a boot, the node is ready before its runtime listens.
+        version = await runtime_pb2_grpc.RuntimeStub(self._runtime).GetVersion(
+            runtime_pb2.GetVersionRequest(), timeout=_RUNTIME_START_SECONDS, wait_for_ready=True
+        )
         if RELAYED_BUILDS not in version.features:
             raise FailedPrecondition(
                 "the runtime on the build node is an older version, which cannot build or load images for a client",
