@@ -265,8 +265,9 @@ def test_changes_without_a_rule_are_refused() -> None:
     for kind in KINDS:
         subject = kind.record("id", version=1)
         for snapshot, change in ((Snapshot(), Create(subject)), (Snapshot.of(subject), Delete(kind.name, "id", 1))):
-            is_pruned_location = kind.name == "home" and isinstance(change, Delete)
-            for rights in (viewer,) if kind.name in allowed or is_pruned_location else (viewer, operator):
+            # Removing a service prunes the locations of volumes, and removing a stack's volume drops its record.
+            is_forgotten = kind.name in ("home", "volume") and isinstance(change, Delete)
+            for rights in (viewer,) if kind.name in allowed or is_forgotten else (viewer, operator):
                 with pytest.raises(PermissionDenied):
                     authorize(rights, snapshot, (change,))
 
