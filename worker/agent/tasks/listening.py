@@ -28,6 +28,8 @@ UNSERVED_WATCH_SECONDS_MAX = 10.0
 
 _POLL_FIRST_SECONDS = 0.002
 _POLL_MAX_SECONDS = 0.1
+_POLL_GROWTH = 1.2
+"""A program is noticed at most about a fifth of its start-up time late. Doubling would delay it by up to 100 ms."""
 
 
 async def until_listening(is_listening: Callable[[], Awaitable[bool]], *, should_wait: Callable[[], bool]) -> None:
@@ -36,7 +38,7 @@ async def until_listening(is_listening: Callable[[], Awaitable[bool]], *, should
     deadline, pause = now() + WAIT_SECONDS_MAX, _POLL_FIRST_SECONDS
     while should_wait() and now() < deadline and not await is_listening():
         await asyncio.sleep(pause)
-        pause = min(2 * pause, _POLL_MAX_SECONDS)
+        pause = min(_POLL_GROWTH * pause, _POLL_MAX_SECONDS)
 
 
 class ListenerWatch:

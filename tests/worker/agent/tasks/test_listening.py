@@ -1,11 +1,13 @@
 """An agent reports what a task listens on, and holds a new task that lacks a port of its predecessor."""
 
+import asyncio
 import os
 import socket
 from contextlib import ExitStack
 
 import pytest
 from lib.fakes.task_harness import TaskHarness
+from lib.sim.virtual_time import on_a_virtual_clock
 from lib.timeouts import eventually
 from msgspec.structs import replace
 
@@ -124,3 +126,17 @@ def test_the_kernels_sockets_are_sorted_by_who_can_reach_them(source: str) -> No
 def test_a_port_that_is_open_on_loopback_and_elsewhere_is_reachable() -> None:
     loopback6, own = socket.inet_pton(socket.AF_INET6, "::1"), socket.inet_aton("10.0.0.2")
     assert listeners_of([(loopback6, 80), (own, 80), (loopback6, 81)]) == Listeners((80,), (81,))
+
+
+@on_a_virtual_clock
+async def test_a_program_is_noticed_soon_after_it_listens(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listening, "WAIT_SECONDS_MAX", 3.0)
+    now = asyncio.get_running_loop().time
+
+    async def is_listening() -> bool:
+        return now() >= listens_at
+
+    for start_up_seconds in (0.07, 0.13, 0.25):
+        listens_at = now() + start_up_seconds
+        await listening.until_listening(is_listening, should_wait=lambda: True)
+        assert 0 <= now() - listens_at <= start_up_seconds / 4
