@@ -86,6 +86,7 @@ class StackDeploy(Struct, frozen=True):
     unchanged_since: int = 0
     is_undoable: bool = False
     amends: bool = False
+    may_open_loopback_ports: bool = False
 
 
 class StackResult(Struct, frozen=True):

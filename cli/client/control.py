@@ -378,6 +378,7 @@ def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
         unchanged_since=deploy.unchanged_since,
         is_undoable=deploy.is_undoable,
         amends=deploy.amends,
+        may_open_loopback_ports=deploy.may_open_loopback_ports,
     )
 
 

@@ -82,6 +82,7 @@ class DeployOptions(Struct, frozen=True):
     recreated_services: frozenset[str] = frozenset()
     is_undoable: bool = False
     amends: bool = False
+    may_open_loopback_ports: bool = False
 
 
 _NO_OPTIONS = DeployOptions()
@@ -118,7 +119,7 @@ def apply_stack(
     specs = [_with_stable_platforms(snapshot, spec) for spec in specs]
     if not leaves_networks:
         check_no_implicit_detach(snapshot, name, specs)
-    if not options.is_undoable:  # only `pyswarm up` sets it, and every version of it honours the addresses of ports
+    if not options.may_open_loopback_ports:
         for spec in specs:
             if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == name:
                 check_keeps_loopback_ports(service.spec, spec)

@@ -54,7 +54,7 @@ def test_only_up_may_deploy_the_port_without_its_address() -> None:
     deploy = partial(apply_stack, snapshot, "shop", [public], prune=False, new_id=SYSTEM_ENTROPY.new_id)
     with pytest.raises(InvalidArgument, match="would open it to the network"):
         deploy()
-    assert [change.action for change in deploy(options=DeployOptions(is_undoable=True))[1]] == ["updated"]
+    assert [change.action for change in deploy(options=DeployOptions(may_open_loopback_ports=True))[1]] == ["updated"]
 
 
 def test_its_tasks_need_a_feature_that_docker_engine_nodes_lack() -> None:

@@ -103,6 +103,7 @@ class StackMethods:
             recreated_services=frozenset(request.recreated_services),
             is_undoable=request.is_undoable,
             amends=request.amends,
+            may_open_loopback_ports=request.may_open_loopback_ports,
         )
         rights = caller_rights()
         labelled = [replace(spec, labels={**spec.labels, STACK_LABEL: request.name}) for spec in networks]
