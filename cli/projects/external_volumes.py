@@ -8,19 +8,20 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from pyswarm.cli.client.stack_volumes import StackVolume
-from pyswarm.cli.compose.document import Table
+from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.trees import table_node, text_node, with_entries
 from pyswarm.cli.compose.reader import Section
-from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.common.specs.volume_options import LOCAL, is_named_volume
 from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import Mount, ServiceSpec, mounts_of
 
 
 def with_volume_labels(project: Project) -> Project:
     """Return the project with the stack's label on each of its own `local` volumes. Raises InvalidStackFile."""
     labelled = {}
     for key, entry in _volumes(project).items():
-        if not _is_external(entry) and entry.text("driver") in ("", LOCAL):
+        if not is_external(entry) and entry.text("driver") in ("", LOCAL):
             labels = {name: text_node(text or "", location) for name, text, location in entry.pairs("labels")}
             labels[STACK_LABEL] = text_node(project.name, entry.location)
             labelled[key] = with_entries(entry.table, {"labels": table_node(labels, entry.location)})
@@ -32,27 +33,46 @@ def with_volume_labels(project: Project) -> Project:
 
 def declared_names(project: Project) -> set[str]:
     """Return the names of the volumes that the files declare, and not as external. Raises InvalidStackFile."""
-    own = ((key, entry) for key, entry in _volumes(project).items() if not _is_external(entry))
-    return {entry.text("name") or f"{project.name}_{key}" for key, entry in own}
+    own = ((key, entry) for key, entry in _volumes(project).items() if not is_external(entry))
+    return {name_in_cluster(entry, key=key, stack=project.name) for key, entry in own}
 
 
-def without_external(project: Project, volumes: Iterable[StackVolume]) -> list[StackVolume]:
-    """Return the volumes that the project's files do not declare as external. Raises InvalidStackFile."""
-    external = {_external_name(key, entry) for key, entry in _volumes(project).items() if _is_external(entry)}
-    # A placeholder may stand for any text.
-    prefixes = tuple(name.partition("{{")[0] for name in external if "{{" in name)
-    return [volume for volume in volumes if volume.name not in external and not volume.name.startswith(prefixes)]
+def deletable_volumes(
+    volumes: Iterable[StackVolume],
+    project: Project | None,
+    *,
+    removed: Iterable[ServiceSpec],
+    remaining: Iterable[ServiceSpec],
+) -> list[StackVolume]:
+    """Return the volumes that are not external, and that no remaining service mounts. Raises InvalidStackFile."""
+    spared = {mount.source for spec in remaining for mount in _named_mounts(spec)}
+    spared |= {mount.source for spec in removed for mount in _named_mounts(spec) if not _has_stack_label(mount)}
+    if project is not None:
+        external = ((key, entry) for key, entry in _volumes(project).items() if is_external(entry))
+        spared |= {name_in_cluster(entry, key=key, stack=project.name) for key, entry in external}
+    return [volume for volume in volumes if not any(may_name(source, volume.name) for source in spared)]
+
+
+def unlisted_volumes(stack: str, specs: Iterable[ServiceSpec]) -> list[str]:
+    """Return the project's own volumes whose `name` lacks the stack's prefix. The managers do not list those."""
+    own = (mount.source for spec in specs for mount in _named_mounts(spec) if _has_stack_label(mount))
+    return sorted({name for name in own if not name.startswith(f"{stack}_")})
+
+
+def may_name(source: str, volume: str) -> bool:
+    """Whether a mount's source names this volume for some task. A placeholder may stand for any text."""
+    prefix, placeholder, rest = source.partition("{{")
+    return volume.startswith(prefix) and volume.endswith(rest.rpartition("}}")[2]) if placeholder else volume == source
+
+
+def _named_mounts(spec: ServiceSpec) -> Iterable[Mount]:
+    return filter(is_named_volume, mounts_of(spec.task_template))
+
+
+def _has_stack_label(mount: Mount) -> bool:
+    return mount.volume is not None and STACK_LABEL in mount.volume.labels
 
 
 def _volumes(project: Project) -> dict[str, Section]:
     section = Section(project.tree, "").section("volumes")
     return {key: section.section(key) for key in section.table.entries}
-
-
-def _is_external(entry: Section) -> bool:
-    return isinstance(entry.get("external"), Table) or entry.flag("external")
-
-
-def _external_name(key: str, entry: Section) -> str:
-    legacy_name = entry.section("external").text("name") if isinstance(entry.get("external"), Table) else ""
-    return legacy_name or entry.text("name") or key

@@ -5,6 +5,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from pyswarm.cli.projects.external_volumes import may_name
 from pyswarm.cli.projects.mounts import MountRow
 from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of, mounts_of
@@ -96,22 +97,25 @@ def summarize_services(
 
 
 def summarize_mounts(
-    rows: Sequence[MountRow], services: Sequence[ServiceSummary], volume_nodes: Mapping[str, Sequence[str]]
+    rows: Sequence[MountRow],
+    services: Sequence[ServiceSummary],
+    volume_nodes: Mapping[str, Sequence[str]],
+    *,
+    stack: str,
 ) -> Iterator[MountSummary]:
-    """`volume_nodes` names the nodes of the volumes that exist."""
+    """`volume_nodes` names the nodes of the existing volumes. It lacks those without the stack's prefix."""
     expected: dict[str, dict[str, None]] = {}
     for service in services:
         for mount in mounts_of(service.spec.task_template) if service.spec is not None else ():
             if mount.type is MountType.VOLUME:
                 expected.setdefault(mount.source, {}).update(dict.fromkeys(service.nodes))
     for row in rows:
-        # A name with a placeholder stands for one volume of each replica.
-        prefix, placeholder, _ = row.name.partition("{{")
-        names = [name for name in volume_nodes if name.startswith(prefix)] if placeholder else [row.name]
+        names = [name for name in volume_nodes if may_name(row.name, name)]
         if nodes := dict.fromkeys(node for name in names for node in volume_nodes.get(name, ())):
             yield MountSummary(row, tuple(nodes))
         else:
-            yield MountSummary(row, tuple(expected.get(row.name, ())), is_new=row.name in expected)
+            is_new = row.name in expected and row.name.startswith(f"{stack}_")
+            yield MountSummary(row, tuple(expected.get(row.name, ())), is_new=is_new)
 
 
 def _reasons(

@@ -113,8 +113,10 @@ def own_seeded_files(config: pb.ContainerConfig, spec: Spec, rootfs: int, volume
     for mount in () if config.fs_group else config.mounts:
         if mount.type != types.VOLUME or mount.read_only:
             continue
-        is_seeded = bool(mount.seed_image) and volumes.is_seeded(mount.source)
-        if is_seeded or _asks_for_owner(mount, volumes):
+        asks_for_owner = _asks_for_owner(mount, volumes)
+        # `pyswarm up` drops a seed after its first use, and a writer may be added later.
+        is_seeded = (bool(mount.seed_image) or asks_for_owner) and volumes.is_seeded(mount.source)
+        if is_seeded or asks_for_owner:
             with directory_descriptor(volumes.directory(mount.source)) as root:
                 try:
                     top = openat2(root, mount.subpath or ".", os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)

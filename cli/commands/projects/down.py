@@ -1,6 +1,6 @@
 """`pyswarm down`: remove a Compose project's services and networks, and on request its data and images."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 import click
 from msgspec import Struct
@@ -16,7 +16,7 @@ from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import echo_changes
 from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.projects.external_volumes import declared_names, without_external
+from pyswarm.cli.projects.external_volumes import declared_names, deletable_volumes, unlisted_volumes
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, load_project_name
 from pyswarm.cli.projects.takeover import PROJECT_LABEL
 from pyswarm.cli.records import ServiceRow, TaskList
@@ -24,8 +24,6 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidStackFile, NotFound
-from pyswarm.proto.model.objects import STACK_LABEL
-from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import NodeState
 
 
@@ -104,11 +102,17 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
         removed = [row for row in rows if row.spec.name not in inactive]
         if project is not None and not removal.is_named:
             _check_own(project, removed)
-        volumes = await list_stack_volumes(client, stack)
-        spared = {mount.source for row in remaining for mount in mounts_of(row.spec.task_template)}
-        spared |= {source for row in removed for source in _external_volumes(row.spec)}
-        volumes = [v for v in (without_external(project, volumes) if project else volumes) if v.name not in spared]
+        specs = [row.spec for row in removed]
+        volumes = deletable_volumes(
+            await list_stack_volumes(client, stack), project, removed=specs, remaining=[row.spec for row in remaining]
+        )
         writes = [] if removal.discard_writes else await describe_writes(client, [row.service for row in removed])
+        if removal.volumes:
+            echo_warnings(
+                f"volume {name} is not deleted, because its name does not start with {stack}_: "
+                f"an admin can run `pyswarm volume rm {name}` on its node"
+                for name in unlisted_volumes(stack, specs)
+            )
         if removal.dry_run:
             _echo_plan(removal, removed, volumes)
             echo_warnings([describe_loss(writes)] if writes else [])
@@ -131,14 +135,6 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
                 click.echo(f"  {_describe(volume)}")
             click.echo("To delete it, run this command again with --volumes.")
     return []
-
-
-def _external_volumes(spec: ServiceSpec) -> Iterator[str]:
-    """Yield the volumes that a deployed service has not declared, for a `down` without the project's files."""
-    for mount in mounts_of(spec.task_template):
-        is_declared = mount.volume is not None and STACK_LABEL in mount.volume.labels
-        if not is_declared and not mount.source.startswith(f"{spec.name}-"):  # that is one of its image's VOLUMEs
-            yield mount.source
 
 
 def _check_own(project: Project, rows: Sequence[ServiceRow]) -> None:

@@ -13,6 +13,7 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1.logs_pb2 import LogOptions
+from pyswarm.proto.v1.types_pb2 import LogLines
 
 LINES_MAX: Final = 20
 _LINE_CHARACTERS_MAX: Final = 500
@@ -31,16 +32,22 @@ async def echo_last_output(client: ControlClient, goal: Goal) -> None:
                 return
             task = max(started, key=lambda task: _relevance(task, goal))
             stream = client.logs(service_ids=[], task_ids=[task.id], options=LogOptions(tail=LINES_MAX))
-            chunks = [chunk async for message in stream for chunk in chunks_of(message)]
+            chunks: dict[str, list[LogLines]] = {}
+            async for message in stream:
+                for chunk in chunks_of(message):
+                    chunks.setdefault(message.container, []).append(chunk)
     except (SwarmError, TimeoutError) as error:
         reason = error.message if isinstance(error, SwarmError) else "its node did not respond"
         echo_warnings([f"failed to read the output of {goal.name}: {reason}"])
         return
-    output = b"".join(chunk.data for chunk in sorted(chunks, key=lambda chunk: chunk.timestamp))
-    lines = output.decode(errors="replace").splitlines()[-LINES_MAX:]
-    echo_stderr(f"Last output of {goal.name}:" if lines else f"Service {goal.name} has printed nothing.")
-    for line in lines:
-        echo_stderr(f"  | {escape_line(line[:_LINE_CHARACTERS_MAX])}")
+    if not chunks:
+        echo_stderr(f"Service {goal.name} has printed nothing.")
+    # A sidecar that prints a lot must not push out the last lines of the container that failed.
+    for container, parts in chunks.items():
+        output = b"".join(chunk.data for chunk in sorted(parts, key=lambda chunk: chunk.timestamp))
+        echo_stderr(escape_line(f"Last output of {goal.name}{f', container {container}' if container else ''}:"))
+        for line in output.decode(errors="replace").splitlines()[-LINES_MAX:]:
+            echo_stderr(f"  | {escape_line(line[:_LINE_CHARACTERS_MAX])}")
 
 
 def _relevance(task: Task, goal: Goal) -> tuple[bool, bool, int, float]:

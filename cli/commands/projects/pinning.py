@@ -8,7 +8,8 @@ from pyswarm.cli.commands.services.registry_auth import available_logins
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.pull_policy import PullPolicy, pull_policies
-from pyswarm.cli.projects.image_volumes import add_image_volumes, with_image_volumes
+from pyswarm.cli.compose.project.shared_namespaces import running_services
+from pyswarm.cli.projects.image_volumes import add_image_volumes, container_origins, with_image_volumes
 from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
@@ -22,7 +23,10 @@ from pyswarm.proto.v1 import runtime_pb2
 
 
 class ProjectImages:
-    """`rows` are the deployed services, `pull` is the value of `--pull`, and `built` names the project's own images."""
+    """`rows` are the deployed services, `pull` is the value of `--pull`, and `built` names the project's own images.
+
+    `project` is from before `with_compose_networking`, so that each sidecar still has its own keys.
+    """
 
     def __init__(
         self,
@@ -37,6 +41,8 @@ class ProjectImages:
         self._settings = settings
         self._client = client
         self._project = project
+        self._owners = running_services(project)
+        self._origins = container_origins(project)
         self._rows = rows
         self._pull = pull
         self._built = built
@@ -79,12 +85,12 @@ class ProjectImages:
         deployed = {row.spec.name: row.spec for row in self._rows}
         messages = {registry: to_message(login, runtime_pb2.RegistryLogin) for registry, login in logins.items()}
         with_volumes, warnings = await with_image_volumes(
-            self._client, self._project, runnable, list(deployed.values()), messages
+            self._client, self._origins, runnable, list(deployed.values()), messages
         )
         self._warnings |= dict.fromkeys(warnings)
         complete = {spec.name: spec for spec in with_volumes}
         return tuple(
-            complete.get(spec.name) or add_image_volumes(pinned[spec.name], {}, deployed.get(spec.name))
+            complete.get(spec.name) or add_image_volumes(pinned[spec.name], {}, deployed.get(spec.name), self._origins)
             for spec in specs
         )
 
@@ -103,11 +109,10 @@ class ProjectImages:
     def _when(self, spec: ServiceSpec) -> str:
         if self._pull:
             return ALWAYS if self._pull == "always" else CHANGED
-        sidecars = {companion.name for companion in spec.task_template.companions}
         policies = (
             policy
             for key, policy in pull_policies(self._project).items()
-            if key in sidecars or stack_service_name(self._project.name, key) == spec.name
+            if stack_service_name(self._project.name, self._owners[key]) == spec.name
         )
         return ALWAYS if PullPolicy.ALWAYS in policies else CHANGED
 

@@ -19,19 +19,15 @@ from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
 from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import StackRequest, adapt_to_cluster, deploy_of, explaining_refusals
 from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.projects.builds import SERVICE, ImageBuild
+from pyswarm.cli.projects.image_volumes import container_origins, image_volume_rows
 from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
-from pyswarm.cli.projects.mounts import Upload, fetch_deployed
+from pyswarm.cli.projects.mounts import MountKind, Upload, fetch_deployed
 from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.previews import with_free_ports, with_own_names
-from pyswarm.cli.projects.selection import (
-    build_name_of,
-    named_services,
-    reachable,
-    with_dependencies,
-    with_deployed_seeds,
-)
+from pyswarm.cli.projects.selection import build_name_of, named_services, reachable, with_dependencies
 from pyswarm.cli.projects.service_state import ServiceState, state_of
 from pyswarm.cli.projects.summary import BuildSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.takeover import check_takeover, detached_data, with_project_label
@@ -41,7 +37,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.spec import ServiceSpec, images_of, mounts_of
+from pyswarm.proto.model.spec import ServiceSpec, configs_of, images_of, mounts_of, secrets_of
 
 _PLACEHOLDER_DIGEST: Final = "sha256:" + "0" * 64
 """Stands for the digest of an image that has never been built. It is only planned, never deployed."""
@@ -82,6 +78,7 @@ class DeployedStack(Struct, frozen=True):
 class ProjectPlan:
     """`deploy` is the request that the managers have planned. Its `services` are provisional if images are missing:
     `specs` has the same services with the bare names of built images, to be pinned again after the builds.
+    `data_volumes` are the volumes that replace local paths.
     """
 
     summary: Summary
@@ -92,6 +89,7 @@ class ProjectPlan:
     images: ProjectImages
     deployed: DeployedStack
     uploads: Sequence[Upload]
+    data_volumes: frozenset[str]
 
 
 async def read_stack(client: ControlClient, name: str) -> DeployedStack:
@@ -111,9 +109,11 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     request = StackRequest(name, translation.stack, secrets, configs, "replace", is_from_manifests=False)
     stack = await with_free_ports(client, project, await adapt_to_cluster(client, request, deployed.rows))
 
-    named = named_services(name, stack.services, options.services)
+    owners = running_services(translation.mounts.project)
+    named = named_services(name, stack.services, [owners.get(key, key) for key in options.services])
     selected = named if options.no_deps else with_dependencies(stack.services, named)
     specs = [with_project_label(spec, project.default_name) for spec in stack.services if spec.name in selected]
+    request = _with_used_payloads(request, specs)
     inactive = {stack_service_name(name, key) for key in project.inactive_services}
     orphans = sorted(deployed.specs.keys() - {spec.name for spec in stack.services} - inactive)
     removed = set(orphans) if options.remove_orphans else set()
@@ -125,7 +125,9 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         deployed, unbuilt
     )
     references |= {image: status.reference for image, status in builds.items() if status.reference}
-    images = ProjectImages(settings, client, translation.project, deployed.rows, pull=options.pull, built=references)
+    images = ProjectImages(
+        settings, client, translation.mounts.project, deployed.rows, pull=options.pull, built=references
+    )
     services = await images.pin(with_images(specs, references), missing_digest=_PLACEHOLDER_DIGEST, dry_run=True)
     services = without_implied_network_on_windows(services, stack)
     if not options.take_over:
@@ -133,18 +135,17 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
 
     restarted = _restart_reasons(deployed, selected, forced=named if options.force_recreate else ())
     # As under Compose, a changed secret or config file is simply used.
-    policy = ContentPolicy(rotated_secrets=frozenset(secret.name for secret in secrets), rotates_configs=True)
+    policy = ContentPolicy(rotated_secrets=frozenset(secret.name for secret in request.secrets), rotates_configs=True)
     deploy = replace(
         deploy_of(request, services, networks=stack.networks, rows=deployed.rows, policy=policy, prune=bool(removed)),
         retained_services=frozenset(deployed.specs.keys() - selected - removed),
         recreated_services=frozenset(restarted),
         is_undoable=True,
+        may_open_loopback_ports=True,
         amends=any(deployed.states[service].has_unfinished_update for service in selected & deployed.states.keys()),
     )
-    # A seed is dropped once its volume exists. That alone is no reason to write, and to use up the rollback target.
-    with_seeds = replace(deploy, services=with_deployed_seeds(services, deployed.specs))
     with explaining_refusals(request, policy):
-        planned = await client.plan_deploy(with_seeds)
+        planned = await client.plan_deploy(deploy)
 
     summary = Summary(
         name,
@@ -161,10 +162,20 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         summary, unmet = await _with_details(client, summary, translation, selected)
         warnings += unmet
     summary = replace(summary, warnings=tuple(warnings))
-    if all(service.action in ("unchanged", "restart") for service in summary.services):
-        deploy, specs = with_seeds, with_deployed_seeds(specs, deployed.specs)
     deploy = replace(deploy, unchanged_since=planned.version)
-    return ProjectPlan(summary, request, deploy, specs, builds, images, deployed, uploads)
+    data_volumes = frozenset(row.name for row in translation.mounts.rows if row.kind is MountKind.DATA and row.source)
+    return ProjectPlan(summary, request, deploy, specs, builds, images, deployed, uploads, data_volumes)
+
+
+def _with_used_payloads(request: StackRequest, specs: Sequence[ServiceSpec]) -> StackRequest:
+    """Leave the secrets and configs of other services alone: a later rollback would give them the new content."""
+    secrets = {secret.secret_name for spec in specs for secret in secrets_of(spec.task_template)}
+    configs = {config.config_name for spec in specs for config in configs_of(spec.task_template)}
+    return replace(
+        request,
+        secrets=[secret for secret in request.secrets if secret.name in secrets],
+        configs=[config for config in request.configs if config.name in configs],
+    )
 
 
 def _uploads_of(specs: Sequence[ServiceSpec], translation: Translation) -> tuple[Upload, ...]:
@@ -250,10 +261,12 @@ async def _with_details(
     volume_nodes: dict[str, list[str]] = {}
     for volume in volumes:
         volume_nodes.setdefault(volume.name, []).append(volume.node_name)
-    keys = {item.name for s in summary.services if s.spec for item in s.spec.task_template.companions}
+    owners = running_services(translation.mounts.project)
     rows = [
-        row
-        for row in translation.mounts.rows
-        if row.service in keys or stack_service_name(summary.stack, row.service) in selected
+        row for row in translation.mounts.rows if stack_service_name(summary.stack, owners[row.service]) in selected
     ]
-    return replace(summary, mounts=tuple(summarize_mounts(rows, summary.services, volume_nodes))), unmet
+    origins, listed = container_origins(translation.mounts.project), {row.name for row in rows}
+    for spec in (service.spec for service in summary.services if service.spec is not None):
+        rows += (row for row in image_volume_rows(spec, origins) if row.name not in listed)
+    mounts = summarize_mounts(rows, summary.services, volume_nodes, stack=summary.stack)
+    return replace(summary, mounts=tuple(mounts)), unmet

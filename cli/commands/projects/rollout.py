@@ -18,6 +18,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.following import continues_in_background
 from pyswarm.cli.commands.projects.failure_report import echo_last_output, service_states_text
 from pyswarm.cli.commands.projects.planning import ProjectPlan, UpOptions, read_stack
+from pyswarm.cli.commands.projects.seeds import drop_used_seeds
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import explaining_refusals
@@ -26,7 +27,7 @@ from pyswarm.cli.progress.follow import follow, observe
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.images import build_images, with_images
 from pyswarm.cli.projects.selection import deferred_services, one_time_steps
-from pyswarm.cli.projects.service_state import ServiceState, should_undo
+from pyswarm.cli.projects.service_state import ServiceState, should_undo, were_rolled_back
 from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -48,9 +49,12 @@ class Failure(Struct, frozen=True):
 
 
 class Outcome(Struct, frozen=True):
-    """`error` is what the command fails with. The status "undone" means that the previous version serves again."""
+    """`error` is what the command fails with. The status "undone" means that the previous version serves again.
 
-    status: Literal["planned", "unchanged", "submitted", "deployed", "undone", "failed"]
+    "outdated" means that nothing was deployed, and that the plan must be made again.
+    """
+
+    status: Literal["submitted", "deployed", "undone", "failed", "outdated"]
     error: SwarmError | None = None
     failed_service: str = ""
 
@@ -73,7 +77,12 @@ class Rollout:
         """Raises SwarmError if nothing was deployed, or if the connection is lost."""
         deploy = await self._final_deploy()
         deployed = await read_stack(self._client, self._stack)
-        if deployed.specs != self._plan.deployed.specs:
+        planned = self._plan.deployed
+        old, new = planned.specs, deployed.specs
+        if different := {name for name in old | new if old.get(name) != new.get(name)}:
+            # The update of an interrupted `up` may have failed meanwhile. That is not another command's change.
+            if were_rolled_back(different, before=planned.states, after=deployed.states):
+                return Outcome("outdated")
             raise self._concurrent_change()
         if self._options.wait_seconds:
             self._deadline = SYSTEM_CLOCK.monotonic() + self._options.wait_seconds
@@ -89,6 +98,7 @@ class Rollout:
                     return outcome
             deployed = await read_stack(self._client, self._stack) if stage is not stages[-1] else deployed
         await self._check_not_replaced(deploy)
+        await drop_used_seeds(self._client, replace(deploy, unchanged_since=self._version), self._plan.data_volumes)
         return Outcome("deployed")
 
     async def _final_deploy(self) -> StackDeploy:

@@ -21,6 +21,7 @@ from pyswarm.cli.commands.projects.options import (
     yes_option,
 )
 from pyswarm.cli.commands.projects.planning import DeployedStack, ProjectPlan, UpOptions, plan_project, read_stack
+from pyswarm.cli.commands.projects.seeds import drop_used_seeds
 from pyswarm.cli.commands.projects.written_files import (
     confirm_discarding,
     describe_discarded,
@@ -42,7 +43,7 @@ from pyswarm.proto.errors import SwarmError
 
 
 class _Questions(Struct, frozen=True):
-    """What the user must decide before the plan is carried out."""
+    """What the user must decide before the plan is made again and carried out. That may be nothing."""
 
     summary: Summary
     uploads: Sequence[Upload]
@@ -156,19 +157,21 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
         services = [row.service for row in deployed.rows if row.spec.name in replaced]
         writes = [] if options.discard_writes else await describe_writes(client, services)
         if options.dry_run:
-            risks = ([_describe_uploads(plan.uploads)] if plan.uploads else []) + (
-                [describe_loss(writes)] if writes else []
-            )
+            risks = [_describe_uploads(plan.uploads)] if plan.uploads else []
+            risks += [describe_loss(writes)] if writes else []
             echo_warnings(risks)
             return _Result(replace(summary, warnings=(*summary.warnings, *risks)), "planned")
         if plan.uploads or writes:
             return _Questions(summary, plan.uploads, writes)
         if not summary.has_changes and all(deployed.states[service.name].is_settled for service in summary.services):
+            await drop_used_seeds(client, plan.deploy, plan.data_volumes)  # if an earlier `up` did not wait
             return _Result(summary, "unchanged", await _echo_addresses(settings, client, plan, deployed))
 
         from pyswarm.cli.commands.projects.rollout import Rollout
 
         outcome = await Rollout(settings, client, plan, options).run()
+        if outcome.status == "outdated":
+            return _Questions(summary, uploads=(), writes=())
         if outcome.error is not None:
             return _Result(summary, outcome.status, (), outcome.error, outcome.failed_service)
         click.echo(f"Stack {summary.stack} is up." if options.wait else f"Stack {summary.stack} is being deployed.")

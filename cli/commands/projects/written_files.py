@@ -8,16 +8,13 @@ import click
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.projects.options import confirm
 from pyswarm.cli.records import TaskList
-from pyswarm.common.specs.image_mounts import describe_written_files
-from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.spec import mounts_of
-
-_PATHS_SHOWN_MAX = 5
+from pyswarm.common.specs.image_mounts import describe_written_files, has_writable_image_mount
+from pyswarm.proto.model.objects import Service, WrittenFiles
 
 
 async def describe_writes(client: ControlClient, services: Sequence[Service]) -> list[str]:
     """Return a line for each task of these services that has written files, or whose node cannot tell."""
-    writers = [service for service in services if any(m.writable for m in mounts_of(service.spec.task_template))]
+    writers = [service for service in services if has_writable_image_mount(service.spec.task_template)]
     if not writers:
         return []
     from pyswarm.cli.client.written_files import written_files
@@ -25,12 +22,11 @@ async def describe_writes(client: ControlClient, services: Sequence[Service]) ->
     lines = []
     for tasks in await asyncio.gather(*(written_files(client, service.id) for service in writers)):
         for task in tasks:
-            paths = task.paths[:_PATHS_SHOWN_MAX]
-            if task.error:
+            if task.count:
+                files = WrittenFiles(task.paths, task.count, task.error)
+                lines.append(f"{task.task_name} wrote {describe_written_files(files)}")
+            else:
                 lines.append(f"{task.task_name} may have written files: {task.error}")
-            elif task.count:
-                more = f" and {task.count - len(paths)} more" if task.count > len(paths) else ""
-                lines.append(f"{task.task_name} wrote {', '.join(paths)}{more}")
     return lines
 
 

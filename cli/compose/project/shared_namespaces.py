@@ -11,7 +11,7 @@ from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import SERVICE, SIDECAR
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.trees import with_entries, without_keys
+from pyswarm.cli.compose.project.trees import services_of, with_entries, without_keys
 from pyswarm.cli.compose.reader import Section, did_you_mean
 
 _CONDITIONS: Final = ("service_started", "service_healthy", "service_completed_successfully")
@@ -55,6 +55,12 @@ def sidecar_places(project: Project) -> dict[str, ContainerPlace]:
     return places
 
 
+def running_services(project: Project) -> dict[str, str]:
+    """Map each key to that of the service which has its container. Raises like `sidecar_places`."""
+    places = sidecar_places(project)
+    return {key: places[key].service if key in places else key for key in services_of(project.tree)}
+
+
 def container_name_of(key: str) -> str:
     return key.replace(".", "_")
 
@@ -62,7 +68,7 @@ def container_name_of(key: str) -> str:
 def with_sidecars(project: Project, places: Mapping[str, ContainerPlace], warnings: Warnings) -> Table:
     """Return the project's `services` with each guest moved into its owner. Raises InvalidStackFile."""
     services = Section(project.tree, "").section("services")
-    owners = {key: places[key].service if key in places else key for key in services.table.entries}
+    owners = running_services(project)
     sections = {key: _without_joined_namespaces(project, services.section(key), owners, warnings) for key in owners}
     groups: dict[str, dict[str, Section]] = {key: {key: sections[key]} for key in owners if key not in places}
     for key, place in places.items():

@@ -1,12 +1,13 @@
 """What `up` decides without I/O: which services, in which order, whose data, when to undo, and what it shows."""
 
 import pytest
-from lib.builders import a_service, a_service_spec, a_task
+from lib.builders import a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
+from pyswarm.cli.commands.projects.seeds import filled_volumes, without_seeds_of
 from pyswarm.cli.progress.convergence import Observation
 from pyswarm.cli.projects.mounts import MountKind, MountRow
-from pyswarm.cli.projects.selection import deferred_services, named_services, with_dependencies, with_deployed_seeds
+from pyswarm.cli.projects.selection import deferred_services, named_services, with_dependencies
 from pyswarm.cli.projects.service_state import should_undo, state_of
 from pyswarm.cli.projects.summary import Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.takeover import PROJECT_LABEL, check_takeover
@@ -14,7 +15,7 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
 from pyswarm.cli.view.services.project_plan import summary_text
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.model.objects import UpdateStatus
+from pyswarm.proto.model.objects import TaskStatus, UpdateStatus
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount, PortConfig, RestartPolicy
 from pyswarm.proto.model.states import MountType, RestartCondition, StartCondition, TaskState, UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -43,9 +44,21 @@ def database(volume, *, project=None, image="registry.lab/postgres:16", seed="")
     return a_service_spec("shop_db", labels={PROJECT_LABEL: project} if project else {}, container=container)
 
 
-def test_a_seed_that_is_no_longer_needed_is_no_change():
-    deployed = database("shop_data", seed="shop_seed:latest")
-    assert with_deployed_seeds([database("shop_data")], {"shop_db": deployed}) == [deployed]
+def test_a_seed_is_dropped_only_after_a_task_has_run_with_its_volume():
+    spec = database("shop_data", seed="shop_seed:latest")
+    service = replace(a_service("shop_db"), spec=spec)
+    revision = a_revision(service)
+
+    def filled(*, running_at, others=()):
+        task = replace(a_task(service), status=TaskStatus(running_at=running_at))
+        tasks = TaskList((task,), {task.revision_id: revision}, {}, {})
+        return filled_volumes({"shop_data"}, [spec, *others], tasks, selected={"shop_db"})
+
+    assert filled(running_at=1.0) == {"shop_data"}
+    assert filled(running_at=0.0) == set()
+    assert filled(running_at=1.0, others=[replace(spec, name="shop_backup")]) == set()
+    assert without_seeds_of(spec, {"shop_data"}) == database("shop_data")
+    assert without_seeds_of(spec, {"shop_other"}) == spec
 
 
 @pytest.mark.parametrize(
@@ -128,7 +141,9 @@ def test_the_plan_names_builds_that_the_managers_cannot_see_and_hides_values():
 
 def test_the_plan_finds_the_existing_volumes_of_each_replica():
     row = MountRow("db", "", "/data", MountKind.DATA, "", "shop_db-{{.Task.Slot}}")
-    (mount,) = summarize_mounts([row], [], {"shop_db-1": ["w1"], "shop_db-2": ["w2"], "shop_files": ["m1"]})
+    (mount,) = summarize_mounts(
+        [row], [], {"shop_db-1": ["w1"], "shop_db-2": ["w2"], "shop_files": ["m1"]}, stack="shop"
+    )
     assert (mount.nodes, mount.is_new) == (("w1", "w2"), False)
 
 

@@ -1,5 +1,7 @@
 """Relative mounts on a lab: project files roll out when edited, and data outlives edits and `down`."""
 
+import json
+
 from lib.project_lab import BUSYBOX, Developer
 
 COMPOSE = f"""
@@ -57,3 +59,35 @@ def test_files_roll_out_and_data_stays(developer: Developer) -> None:
     developer.write({"notes/index.html": "now it looks like a web site"})
     developer.ok("up")
     assert shell("web", "cat /notes/* /acme.json /app/data/first /app/app.db") == "note\nkey\nwritten\nrowsmore"
+
+
+SEEDED = f"""
+services:
+  migrate:
+    image: {BUSYBOX}
+    command: [sh, -c, "echo migrated >> /data/first"]
+    volumes: [./data:/data]
+  app:
+    image: {BUSYBOX}
+    init: true
+    command: [sleep, "600"]
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+    volumes: [./data:/data]
+    deploy: {{update_config: {{monitor: 1s}}}}
+"""
+
+
+def test_uploaded_data_stays_in_no_image_once_its_volume_exists(developer: Developer) -> None:
+    def content() -> list[str]:
+        return developer.ok("service", "exec", f"{developer.name}_app", "cat", "/data/first").split()
+
+    developer.write({"compose.yaml": SEEDED, "data/first": "uploaded\n"})
+    assert "failed to remove" not in developer.ok("up", "--upload-data")
+    tasks = developer.ok("stack", "ps", "-q", developer.name)
+    assert "_seed-" not in developer.ok("image", "ls", "--cluster")
+    assert "_seed-" not in developer.ok("service", "inspect", "-f", "{{json .Spec}}", f"{developer.name}_app")
+
+    assert json.loads(developer.run("up", "--format", "json").stdout)["status"] == "unchanged"
+    assert developer.ok("stack", "ps", "-q", developer.name) == tasks
+    developer.ok("up", "--force-recreate", "app")
+    assert content() == ["uploaded", "migrated"]
