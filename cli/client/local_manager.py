@@ -41,7 +41,9 @@ async def check_local_manager(settings: Settings) -> None:
         )
     raise NotAManager(
         "This node is not a swarm manager.",
-        remedy='Use "pyswarm init" or "pyswarm join" to connect this node to a cluster and try again.',
+        remedy='Use "pyswarm init" or "pyswarm join" to connect this node to a cluster and try again.\n'
+        "To reach an existing cluster from this machine instead, select it with `pyswarm context use NAME`, "
+        "or see `pyswarm context create --help`.",
     )
 
 

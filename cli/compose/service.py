@@ -37,9 +37,10 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
     """Return the spec of the service that the file calls `name`. Raises InvalidStackFile."""
     service.check_keys(SERVICE, warnings)
     if not service.text("image"):
-        raise failure(
-            service.location, f"{service.path} has no image", "Write image: NAME[:TAG] of an image in a registry."
-        )
+        remedy = "Write image: NAME[:TAG] of an image in a registry."
+        if "build" in service.table.entries:
+            remedy += " To build it on the cluster, deploy the project with `pyswarm up` instead."
+        raise failure(service.location, f"{service.path} has no image", remedy)
     deployment = deployment_of(service, warnings)
     main = _main_container(service, context, warnings)
     companions = companions_of(service, main, context, warnings, has_one_task=_has_at_most_one_task(deployment))

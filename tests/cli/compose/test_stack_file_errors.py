@@ -390,3 +390,7 @@ def test_an_unset_variable_is_named_in_the_error_that_it_causes() -> None:
 
 def test_an_undeclared_volume_must_be_declared() -> None:
     assert "`volumes: {data: }`" in refusal(in_service("volumes: ['data:/data']")).remedy
+
+
+def test_a_service_with_only_a_build_is_referred_to_up() -> None:
+    assert "`pyswarm up`" in refusal("services:\n  web:\n    build: .\n").remedy

@@ -300,6 +300,10 @@ def test_a_node_without_a_manager_reports_the_cause_and_a_remedy(pyswarm: Any, r
     assert pyswarm.fails("node", "ls").startswith(f"Error: {message}")
 
 
+def test_a_machine_that_is_no_node_is_told_about_contexts(pyswarm: Any) -> None:
+    assert "`pyswarm context create --help`" in pyswarm.fails("node", "ls")
+
+
 @pytest.mark.parametrize("stored", ["", "[]", '{"role"', '{"node_id": "n1"}'])
 def test_a_damaged_node_record_is_reported(pyswarm: Any, stored: str) -> None:
     pyswarm.paths.node_file.parent.mkdir(parents=True)
