@@ -1,9 +1,12 @@
 """Keep `up` from hiding the data of a stack that `stack deploy` or another project has made (pure).
 
+It also keeps a renamed service from starting beside the service that it replaces.
+
 `up` labels each service with the project's own name. Paths cannot identify a project: a laptop and a CI job differ.
 """
 
 from collections.abc import Collection, Iterator, Sequence
+from itertools import product
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,7 +15,7 @@ from pyswarm.common.rules.mount_claims import writes_data
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import Mount, ServiceSpec, containers_of, mounts_of
-from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.states import MountType, PublishMode
 
 PROJECT_LABEL: Final = "com.docker.compose.project"
 
@@ -36,6 +39,40 @@ def check_takeover(
         remedy="Nothing was changed. Deploy beside it with `--name OTHER`, or mount the same data in the Compose file. "
         "`--take-over` replaces the services anyway; their data stays on its nodes.",
     )
+
+
+def check_renamed(specs: Sequence[ServiceSpec], orphans: Sequence[ServiceSpec]) -> None:
+    """Raise FailedPrecondition if one of the new services `specs` cannot run beside its predecessor.
+
+    `orphans` are the services that keep running although the Compose file no longer defines them.
+    """
+    for spec, orphan in product(specs, orphans):
+        if ports := _ingress_ports(spec) & _ingress_ports(orphan):
+            conflict = f"still publishes port {min(ports)}, which {spec.name} needs"
+        elif volumes := _data_writes(spec) & _data_writes(orphan):
+            conflict = f"still runs, and {spec.name} would run the same program on its data in {min(volumes)[0]}"
+        else:
+            continue
+        raise FailedPrecondition(
+            f"the Compose file no longer defines {orphan.name}, but that service {conflict}",
+            remedy="Nothing was changed. If you have renamed the service, add `--remove-orphans`; with `--dry-run`, "
+            "it shows which services it removes.",
+        )
+
+
+def _ingress_ports(spec: ServiceSpec) -> set[str]:
+    ports = (port for port in spec.endpoint_spec.ports if port.publish_mode is PublishMode.INGRESS)
+    return {f"{port.published_port}/{port.protocol}" for port in ports if port.published_port}
+
+
+def _data_writes(spec: ServiceSpec) -> set[tuple[str, ...]]:
+    """Return the source and target of each writable mount, followed by the image and command that write it."""
+    return {
+        (mount.source, mount.target, parse_reference(container.image).repository, *container.command, *container.args)
+        for container in containers_of(spec.task_template)
+        for mount in container.mounts
+        if writes_data(mount) and "{{" not in mount.source
+    }
 
 
 def detached_data(

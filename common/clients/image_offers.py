@@ -19,12 +19,14 @@ from pyswarm.proto.v1 import layers_pb2_grpc
 class ResolvedImage(Struct, frozen=True):
     """`image` is a reference with a digest, or the error that prevented one. `note` is a message for the user.
 
-    `architecture` is set for a cluster image, and empty if the managers do not know it.
+    `architecture` is set for a cluster image, and empty if the managers do not know it. `is_unpushed` means that a dry
+    run has left the image on this node, so that neither the cluster nor a registry knows its digest yet.
     """
 
     image: str | SwarmError
     note: str = ""
     architecture: str | None = None
+    is_unpushed: bool = False
 
 
 class ImageOffers:
@@ -95,7 +97,7 @@ class ImageOffers:
             if dry_run:
                 _check_pushable(offer)
                 note = f"{reason}: it would be pushed to the cluster."
-                return ResolvedImage(pinned(name, offer.digest), note, offer.architecture)
+                return ResolvedImage(pinned(name, offer.digest), note, offer.architecture, is_unpushed=True)
             pushed = await self._push(name, offer, only_for_all=True)
         except SwarmError as error:
             return ResolvedImage(

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -48,11 +49,15 @@ LOCAL: Final = "local"
 
 
 class PinnedSpecs(NamedTuple):
-    """`notes` tell the user where an image was found, and `warnings` which images could not be resolved."""
+    """`notes` tell the user where an image was found, and `warnings` which images could not be resolved.
+
+    `resolved` has the result for each tag that was looked up.
+    """
 
     specs: tuple[ServiceSpec, ...]
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    resolved: Mapping[str, ResolvedImage] = MappingProxyType({})
 
 
 class ImagePinner:
@@ -155,7 +160,7 @@ class ImagePinner:
             elif spec.name in deployed:  # Docker's client has looked them up, or has copied the old ones
                 spec = without_stale_platforms(spec, deployed[spec.name])
             specs.append(spec)
-        return PinnedSpecs(tuple(specs), result.notes, tuple(warnings))
+        return PinnedSpecs(tuple(specs), result.notes, tuple(warnings), resolved)
 
     async def _platforms(self, image: str, services: Sequence[str], *, use_registry: bool) -> Platforms | SwarmError:
         """Return the platforms of a reference with a digest."""

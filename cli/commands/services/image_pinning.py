@@ -15,12 +15,16 @@ from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
+from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED, NEVER, ImagePinner
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import runtime_pb2
+
+OnResolved = Callable[[Mapping[str, ResolvedImage]], None]
+"""Receives the result for each tag that was looked up."""
 
 
 class Echo(Protocol):
@@ -47,6 +51,7 @@ async def pin_stack_images(
     dry_run: bool = False,
     logins: Mapping[str, Login] | None = None,
     echo: Echo = _echo,
+    on_resolved: OnResolved | None = None,
 ) -> tuple[ServiceSpec, ...]:
     """Like `pin_images`, for a stack whose current services are `rows`.
 
@@ -69,6 +74,7 @@ async def pin_stack_images(
         adds_platforms=can_add,
         logins=logins,
         echo=echo,
+        on_resolved=on_resolved,
     )
 
 
@@ -83,6 +89,7 @@ async def pin_images(
     adds_platforms: bool = True,
     logins: Mapping[str, Login] | None = None,
     echo: Echo = _echo,
+    on_resolved: OnResolved | None = None,
 ) -> tuple[ServiceSpec, ...]:
     """Call `ImagePinner.pin` and print its messages. Raises InvalidReference."""
 
@@ -102,4 +109,6 @@ async def pin_images(
         echo(note, is_warning=False)
     for warning in result.warnings:
         echo(warning, is_warning=True)
+    if on_resolved is not None:
+        on_resolved(result.resolved)
     return result.specs
