@@ -10,9 +10,11 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.pull_policy import PullPolicy, pull_policies
 from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.projects.image_volumes import add_image_volumes, container_origins, with_image_volumes
+from pyswarm.cli.projects.missing_images import check_images_exist
 from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
+from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED, NEVER
 from pyswarm.common.values.image_reference import is_pinned_from
 from pyswarm.common.values.object_name import stack_service_name
@@ -56,7 +58,7 @@ class ProjectImages:
     ) -> tuple[ServiceSpec, ...]:
         """Return the specs with digests, platforms and image volumes. Images with `missing_digest` are not looked up.
 
-        With `dry_run`, an image that only this node has is not pushed to the cluster.
+        With `dry_run`, an image that only this node has is not pushed to the cluster. Raises SwarmError.
         """
 
         def is_missing(images: Sequence[str]) -> bool:
@@ -69,6 +71,7 @@ class ProjectImages:
         # A credential helper can be slow or ask for a password, so an unchanged project does not run it.
         logins = await self.logins(specs) if ALWAYS in groups or self._has_new_images(specs) else {}
         pinned: dict[str, ServiceSpec] = {}
+        resolved: dict[str, ResolvedImage] = {}
         for when, group in groups.items():
             result = await pin_stack_images(
                 self._settings,
@@ -79,10 +82,19 @@ class ProjectImages:
                 dry_run=dry_run,
                 logins=logins,
                 echo=self._note,
+                on_resolved=resolved.update,
             )
             pinned |= {spec.name: spec for spec in result}
-        runnable = [spec for spec in pinned.values() if not is_missing(container_images_of(spec.task_template))]
         deployed = {row.spec.name: row.spec for row in self._rows}
+        pulled = [spec for spec in pinned.values() if not self._never_pulls(spec)]
+        await check_images_exist(self._client, pulled, deployed, resolved)
+        # The volumes of an image that is not yet built or pushed are added when it is pinned again.
+        unpushed = {item.image for item in resolved.values() if item.is_unpushed}
+        runnable = [
+            spec
+            for spec in pinned.values()
+            if not is_missing(images := container_images_of(spec.task_template)) and unpushed.isdisjoint(images)
+        ]
         messages = {registry: to_message(login, runtime_pb2.RegistryLogin) for registry, login in logins.items()}
         with_volumes, warnings = await with_image_volumes(
             self._client, self._origins, runnable, list(deployed.values()), messages
@@ -109,12 +121,17 @@ class ProjectImages:
     def _when(self, spec: ServiceSpec) -> str:
         if self._pull:
             return ALWAYS if self._pull == "always" else CHANGED
-        policies = (
+        return ALWAYS if PullPolicy.ALWAYS in self._policies(spec) else CHANGED
+
+    def _never_pulls(self, spec: ServiceSpec) -> bool:
+        return self._pull == "never" if self._pull else PullPolicy.NEVER in self._policies(spec)
+
+    def _policies(self, spec: ServiceSpec) -> set[PullPolicy]:
+        return {
             policy
             for key, policy in pull_policies(self._project).items()
             if stack_service_name(self._project.name, self._owners[key]) == spec.name
-        )
-        return ALWAYS if PullPolicy.ALWAYS in policies else CHANGED
+        }
 
     def _pulled_images(self, specs: Sequence[ServiceSpec]) -> set[str]:
         images = (image for spec in specs for image in images_of(spec.task_template))
