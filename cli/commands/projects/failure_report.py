@@ -25,12 +25,10 @@ async def echo_last_output(client: ControlClient, goal: Goal) -> None:
     try:
         async with asyncio.timeout(_LOG_TIMEOUT_SECONDS):
             tasks = (await client.tasks(service_ids=[goal.service_id])).tasks
-            started = [
-                task for task in tasks if task.state >= TaskState.STARTING and task.state is not TaskState.REJECTED
-            ]
-            if not started:
+            task = max(tasks, key=lambda task: _relevance(task, goal), default=None)
+            # If the new version never started, the output of the previous one would only mislead.
+            if task is None or not _has_started(task):
                 return
-            task = max(started, key=lambda task: _relevance(task, goal))
             stream = client.logs(service_ids=[], task_ids=[task.id], options=LogOptions(tail=LINES_MAX))
             chunks: dict[str, list[LogLines]] = {}
             async for message in stream:
@@ -44,16 +42,21 @@ async def echo_last_output(client: ControlClient, goal: Goal) -> None:
         echo_stderr(f"Service {goal.name} has printed nothing.")
     # A sidecar that prints a lot must not push out the last lines of the container that failed.
     for container, parts in chunks.items():
-        output = b"".join(chunk.data for chunk in sorted(parts, key=lambda chunk: chunk.timestamp))
+        output = b"\n".join(chunk.data for chunk in sorted(parts, key=lambda chunk: chunk.timestamp))
         echo_stderr(escape_line(f"Last output of {goal.name}{f', container {container}' if container else ''}:"))
         for line in output.decode(errors="replace").splitlines()[-LINES_MAX:]:
             echo_stderr(f"  | {escape_line(line[:_LINE_CHARACTERS_MAX])}")
 
 
-def _relevance(task: Task, goal: Goal) -> tuple[bool, bool, int, float]:
+def _relevance(task: Task, goal: Goal) -> tuple[bool, bool, int, bool, float]:
     """Prefer a task that has failed since the deploy, and otherwise the newest."""
     is_new = task.id not in goal.previously_ended_ids
-    return is_new, task.state in (TaskState.FAILED, TaskState.COMPLETE), task.spec_version, task.created_at
+    has_failed = task.state in (TaskState.FAILED, TaskState.COMPLETE, TaskState.REJECTED)
+    return is_new, has_failed, task.spec_version, _has_started(task), task.created_at
+
+
+def _has_started(task: Task) -> bool:
+    return task.state >= TaskState.STARTING and task.state is not TaskState.REJECTED
 
 
 def service_states_text(stack: DeployedStack, *, failed: str) -> str:
