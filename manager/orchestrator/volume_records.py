@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.scheduler.host_data import HostDataLocations
-from pyswarm.manager.scheduler.volume_locations import volume_location_id
+from pyswarm.manager.scheduler.volume_locations import has_run, volume_location_id
 from pyswarm.manager.scheduler.volume_placement import (
     keeps_data,
     last_tasks_by_slot,
@@ -82,7 +82,7 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
 
 def _with_written_volumes(snapshot: Snapshot, home: VolumeHome, service: Service, last: Task | None) -> VolumeHome:
     """Update `written_volumes`. Unlike `volumes`, it omits mounted volumes that no task has created yet."""
-    revision = None if last is None else snapshot.revision_of(last)
+    revision = snapshot.revision_of(last) if last is not None and has_run(last) else None
     if revision is None or not can_store(snapshot, "VolumeHome.written_volumes"):
         return home
     earlier = home.written_volumes if home.writer_id == service.id else ()

@@ -134,7 +134,8 @@ class VolumeLocations:
             newest: dict[tuple[str, int | str], Task] = {}
             for task in self.snapshot.tasks_of_service(service_id):
                 is_starting = task.is_live and task.state >= TaskState.ASSIGNED
-                if (has_run(task) or is_starting) and (revision := self.snapshot.revision_of(task)) is not None:
+                has_volumes = has_run(task) or is_starting or has_seeded(self.snapshot, task)
+                if has_volumes and (revision := self.snapshot.revision_of(task)) is not None:
                     for volume in _named_volumes(revision, task.slot):
                         newest[volume, task.slot or task.node_id] = task
             by_volume: dict[str, list[Task]] = {}
@@ -175,6 +176,13 @@ def volume_location_id(service_name: str, slot: int) -> str:
 def has_run(task: Task) -> bool:
     """Whether a task has run. A short job may complete without a manager ever seeing it in RUNNING."""
     return bool(task.node_id) and (task.status.running_at > 0 or task.state in (TaskState.RUNNING, TaskState.COMPLETE))
+
+
+def has_seeded(snapshot: Snapshot, task: Task) -> bool:
+    """Whether a task has filled its volumes from seed images, as it does when its containers are created."""
+    has_containers = task.state is TaskState.FAILED or task.status.container_status is not None
+    revision = snapshot.revision_of(task) if task.node_id and has_containers else None
+    return revision is not None and any(mount.seed_image for mount in mounts_of(revision.task_template))
 
 
 def reattach_command(removed_node_id: str, node: str) -> str:

@@ -39,6 +39,7 @@ from pyswarm.manager.scheduler.volume_locations import (
     Evidence,
     VolumeLocations,
     has_run,
+    has_seeded,
     local_volumes,
     volume_location_id,
 )
@@ -134,11 +135,14 @@ def scheduling_order(snapshot: Snapshot, revision: Revision, task: Task) -> int:
 
 
 def last_tasks_by_slot(snapshot: Snapshot, service_id: str, volumes: frozenset[str]) -> Mapping[int, Task]:
-    """Return each slot's newest task that ran with one of the volumes. A task that never ran has left no data."""
+    """Return each slot's newest task that ran with one of the volumes.
+
+    A task that never ran has left no data, unless it is a slot's first to have seeded its volumes.
+    """
     has_volumes: dict[str, bool] = {}
     by_slot: dict[int, Task] = {}
     for task in snapshot.tasks_of_service(service_id):
-        if not has_run(task):
+        if not has_run(task) and (task.slot in by_slot or not has_seeded(snapshot, task)):
             continue
         if (uses_volumes := has_volumes.get(task.revision_id)) is None:
             revision = snapshot.revision_of(task)

@@ -14,6 +14,7 @@ from pyswarm.cli.projects.builds import ImageBuild
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
 from pyswarm.cli.projects.mounts import DeployedMounts, Upload, file_images, inspect_sources, plan_mounts, sources
 from pyswarm.cli.projects.mounts.volume_names import data_volume_name, path_of_volume
+from pyswarm.cli.projects.pipeline import translate_project
 from pyswarm.common.dockerfile.patterns import walk
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.proto.errors import InvalidStackFile
@@ -395,3 +396,12 @@ def test_only_plain_local_volumes_are_kept_on_one_node(folder: Folder) -> None:
     planned = folder.plan(web=[f"{key}:/{key}" for key in volumes], agent=agent, top={"volumes": volumes})
 
     assert [key for key, mount in planned.mounts.items() if mount.single_node] == ["web:/plain"]
+
+
+def test_every_mount_of_a_volume_gets_the_seed_that_one_of_them_names(folder: Folder) -> None:
+    seeded = {"type": "volume", "source": "data", "target": "/data", "x-seed": "registry.test/seed"}
+    folder.plan(top={"volumes": {"data": {}, "other": {}}}, db=[seeded], web=["data:/data:ro", "other:/other"])
+    project = load_project(ProjectOptions(files=(str(folder.path / "compose.yaml"),)))
+    specs = translate_project(project, DeployedMounts()).stack.services
+    seeds = {(mount.source, mount.seed_image) for spec in specs for mount in mounts_of(spec.task_template)}
+    assert seeds == {("shop_data", "registry.test/seed"), ("shop_other", "")}

@@ -14,6 +14,8 @@ from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.volumes import sets
+from pyswarm.manager.volumes.stack_volumes import stack_volumes
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import GlobalMode, Mount, ReplicatedJob, ServiceMode, ServiceSpec
 from pyswarm.proto.model.states import Availability, MountType, VolumePolicy
 from pyswarm.proto.model.volumes import OperationKind
@@ -49,7 +51,7 @@ def advice(world: OperationWorld, name: str) -> str:
 def world() -> OperationWorld:
     world = OperationWorld()
     for node in list(world.snapshot.nodes()):
-        description = replace(node.description, features=(VOLUME_JOBS, "single-node-volumes"))
+        description = replace(node.description, features=(VOLUME_JOBS, "single-node-volumes", "volume-seeds"))
         world.apply([Update(replace(node, description=description))])
     return world
 
@@ -186,3 +188,18 @@ def test_on_a_drain_the_group_waits_or_starts_empty_together(
 def test_mounts_that_cannot_have_one_copy_are_refused(spec: ServiceSpec):
     assert len(list(single_node_problems(spec))) == 1
     assert not list(single_node_problems(mounting(X)))
+
+
+def test_a_volume_that_was_seeded_for_a_failed_first_task_is_remembered(world: OperationWorld):
+    seeded = Mount(MountType.VOLUME, "shop_data", "/data", single_node=True, seed_image="seed:1")
+    spec = replace(mounting(seeded, name="shop_db", image="broken", on="n2"), labels={STACK_LABEL: "shop"})
+    world.broken.add("broken")
+    world.create(spec)
+    world.rounds(20)
+    assert required_volumes_on(world.snapshot, "n2") == {}
+    world.remove("shop_db")
+    world.settle()
+
+    assert [(volume.name, volume.node_id) for volume in stack_volumes(world.snapshot, "shop")] == [("shop_data", "n2")]
+    world.run(mounting(seeded, name="shop_db"))
+    assert world.nodes_of("shop_db") == ["n2"]
