@@ -41,8 +41,10 @@ def schema_hash() -> str:
     Versions of pyswarm whose objects have different fields never have equal fingerprints, so fingerprints are only
     comparable if this hash is equal. It is derived from the definitions of the objects and changes automatically.
     """
-    schema = msgspec.json.encode(msgspec.json.schema(Change), order="sorted")
-    return hashlib.blake2s(schema + _digest().name.encode()).hexdigest()[:16]
+    schema = msgspec.json.schema(Change)
+    for definition in schema["$defs"].values():
+        definition.pop("description", None)  # the class's docstring; a field of that name is under "properties"
+    return hashlib.blake2s(msgspec.json.encode(schema, order="sorted") + _digest().name.encode()).hexdigest()[:16]
 
 
 def tally(objects: Iterable[Object]) -> int:

@@ -2,6 +2,7 @@
 
 import pytest
 from lib.builders import a_node, a_service, a_task
+from msgspec import defstruct
 from msgspec.structs import replace
 
 from pyswarm.manager.store import checkpoints
@@ -133,3 +134,12 @@ def test_a_checkpoint_is_of_its_version_whatever_came_before_it_was_made(monkeyp
         digests.append(state_digest(state))
     assert store.prepare_checkpoints()
     assert [(c.version, c.digest) for c in store.checkpoints()] == [(2, digests[1]), (4, digests[3])]
+
+
+def test_the_schema_hash_ignores_docstrings_but_not_fields_named_description(monkeypatch: pytest.MonkeyPatch) -> None:
+    def hash_of(docstring: str, description_type: type) -> str:
+        record = defstruct("Record", [("description", description_type)], namespace={"__doc__": docstring})
+        monkeypatch.setattr(subject, "Change", record)
+        return subject.schema_hash.__wrapped__()
+
+    assert hash_of("One wording.", str) == hash_of("Another wording.", str) != hash_of("One wording.", int)
