@@ -238,7 +238,7 @@ def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str
     for stack in snapshot.stacks() if with_rollbacks else ():
         used |= {
             _familiar(image): spec.name
-            for spec in stack.previous
+            for spec in stack.rollback_specs
             for image in images_of(without_seeds(spec.task_template))
         }
     return used

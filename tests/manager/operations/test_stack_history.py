@@ -6,9 +6,11 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy
+from pyswarm.manager.operations.cluster_images import _images_in_use
 from pyswarm.manager.operations.services import update_service
 from pyswarm.manager.operations.stack_history import check_unchanged_since
 from pyswarm.manager.operations.stacks import DeployOptions, apply_stack, rollback_stack
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import FileTarget, SecretReference, SecretSpec
@@ -129,3 +131,10 @@ def test_a_deploy_in_the_meantime_is_detected(world):
     deploy(world, web=2)
     with pytest.raises(OutOfSequence):
         check_unchanged_since(world.snapshot, "shop", version)
+
+
+def test_the_images_of_the_rollback_target_after_an_undo_are_retained(world):
+    for version in (1, 2, 3):
+        deploy(world, web=version)
+    only_the_stack = Snapshot.of(world.snapshot.stack("shop"))
+    assert _images_in_use(only_the_stack, with_rollbacks=True).keys() == {"web:1", "web:2"}
