@@ -1,7 +1,7 @@
 """Build or load images on a node that the managers choose, through the relay. The results are cluster images.
 
     builder = RemoteBuilder(settings, client)
-    built = await builder.build(request, offered, on_output, stack="shop", inputs_digest=digest)
+    built = await builder.build(request, offered, on_output, registries={"docker.io"}, stack="shop")
     built.images[0].reference  # NAME:TAG@DIGEST, which services can use at once
 
 `build.py` answers the build's queries for files and secrets. This module prints nothing.
@@ -9,11 +9,11 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO
 
 from pyswarm.cli.client.build import Offered, serve_build
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
@@ -51,13 +51,17 @@ class RemoteBuilder:
         offered: Offered,
         on_output: Callable[[build_pb2.BuildOutput], None],
         *,
+        registries: Container[str] = (),
         stack: str = "",
         inputs_digest: str = "",
     ) -> RemoteBuildResult:
-        """Return once services can use the image. Without a `stack`, the managers derive it from the first tag."""
+        """Return once services can use the image. Without a `stack`, the managers derive it from the first tag.
+
+        The node gets the user's logins only to `registries`.
+        """
         build = pb.RemoteBuild(request=request, stack=stack, inputs_digest=inputs_digest)
         async with await self._open(pb.RelayRequest(build=build)) as stream:
-            session = _BuildSession(self._settings, stream, on_output)
+            session = _BuildSession(self._settings, stream, on_output, registries)
             async with sending(session.send_replies()):
                 result = await serve_build(session.start, request, offered, on_output)
             return RemoteBuildResult(result, stream.stored_images(), stream.node_name)
@@ -118,8 +122,13 @@ class _BuildSession:
     """Presents a relayed stream to `serve_build` as a call of Builder.BuildImage, and answers the login queries."""
 
     def __init__(
-        self, settings: Settings, stream: "_NodeStream", on_output: Callable[[build_pb2.BuildOutput], None]
+        self,
+        settings: Settings,
+        stream: "_NodeStream",
+        on_output: Callable[[build_pb2.BuildOutput], None],
+        registries: Container[str],
     ) -> None:
+        self._registries = registries
         self._settings = settings
         self._stream = stream
         self._on_output = on_output
@@ -152,6 +161,14 @@ class _BuildSession:
         login = await find_callers_login(
             self._settings, query.login, warn=lambda message: self._on_output(build_pb2.BuildOutput(warning=message))
         )
+        if login != ANONYMOUS and query.login not in self._registries:
+            login = ANONYMOUS
+            warning = (
+                f"your login to {query.login} was not sent to the build node, because no local Dockerfile names an "
+                "image there. If the build needs it, name that image as a context: `NAME=docker-image://IMAGE` in "
+                "--build-context or additional_contexts."
+            )
+            self._on_output(build_pb2.BuildOutput(warning=warning))
         if login == ANONYMOUS:
             return build_pb2.SessionReply(number=query.number, missing=True)
         return build_pb2.SessionReply(number=query.number, login=to_message(login, runtime_pb2.RegistryLogin))

@@ -5,15 +5,19 @@ requests with `covers`.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from pyswarm.common.dockerfile.budget import Budget
 from pyswarm.common.dockerfile.flags import run_mount
 from pyswarm.common.dockerfile.image_config import clean_path
-from pyswarm.common.dockerfile.instructions import Dockerfile, flags_of
+from pyswarm.common.dockerfile.instructions import Dockerfile, flags_of, parse_dockerfile
 from pyswarm.common.dockerfile.lines import Instruction, heredoc_name
 from pyswarm.common.dockerfile.location import InvalidDockerfile
-from pyswarm.common.dockerfile.urls import is_web_address
+from pyswarm.common.dockerfile.urls import IMAGE, is_web_address
 from pyswarm.common.dockerfile.words import expand
+from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, parse_reference
+from pyswarm.proto.errors import InvalidReference
+from pyswarm.proto.v1 import build_pb2 as pb
 
 EVERYTHING = ("/",)
 
@@ -43,6 +47,23 @@ def covers(predicted: Collection[str], requested: Sequence[str]) -> bool:
     """Whether the predicted patterns select every file that the requested ones do. No request means all files."""
     prefixes = tuple(f"{pattern.rstrip('/')}/" for pattern in predicted)
     return all(f"{clean_path(pattern)}/".startswith(prefixes) for pattern in requested or EVERYTHING)
+
+
+def named_registries(request: pb.BuildRequest) -> set[str]:
+    """Return the registries of the images that a build names, as far as the client has its Dockerfile."""
+    addresses = (context.address for context in request.named_contexts.values())
+    images = {address.removeprefix(IMAGE) for address in addresses if address.startswith(IMAGE)}
+    with suppress(InvalidDockerfile):  # the builder reports it, or reads the Dockerfile from a remote context
+        dockerfile = parse_dockerfile(request.dockerfile_text.decode(errors="replace"), "Dockerfile")
+        sources = predict_reads(dockerfile, target=request.target, arguments=request.arguments)
+        images |= sources.keys() - {"", "scratch", *request.named_contexts}
+    registries = set()
+    for image in images:
+        # The rest of the name may have a variable that only the builder knows, such as TARGETARCH.
+        first, slash, _ = image.partition("/")
+        with suppress(InvalidReference):  # the builder reports it
+            registries.add(parse_reference(f"{first}/image").registry if slash else DEFAULT_REGISTRY)
+    return registries
 
 
 class _Reader:

@@ -24,6 +24,7 @@ from pyswarm.cli.projects.build_inputs import (
     read_recipe,
 )
 from pyswarm.cli.projects.builds import SERVICE, BuildSecret, ImageBuild, normalized_image
+from pyswarm.cli.projects.dockerfile_reads import named_registries
 from pyswarm.cli.settings import Settings
 from pyswarm.common.dockerfile.urls import IMAGE, repository_of
 from pyswarm.common.values.image_reference import without_digest
@@ -213,7 +214,14 @@ async def _build(
     display = BuildDisplay(progress)
     display.echo([f"Building {build.name}"] if progress != "quiet" else ())
     result = await display.follow(
-        builder.build(request, offered, display.update, stack=build.stack, inputs_digest=inputs.digest)
+        builder.build(
+            request,
+            offered,
+            display.update,
+            registries=named_registries(request),
+            stack=build.stack,
+            inputs_digest=inputs.digest,
+        )
     )
     return result.images[0].reference
 

@@ -226,10 +226,12 @@ async def _build_in_cluster(
 ) -> pb.BuildResult:
     from pyswarm.cli.client.control import connect
     from pyswarm.cli.client.remote_build import RemoteBuilder
+    from pyswarm.cli.projects.dockerfile_reads import named_registries
 
     settings.announce_context()
     async with connect(settings) as client:
-        built = await display.follow(RemoteBuilder(settings, client).build(request, inputs, display.update))
+        builder, registries = RemoteBuilder(settings, client), named_registries(request)
+        built = await display.follow(builder.build(request, inputs, display.update, registries=registries))
     if display.mode != "quiet":
         display.echo([f"built on {built.node_name} and stored in the cluster: {i.reference}" for i in built.images])
     built.result.names[:] = [image.reference.partition("@")[0] for image in built.images]
