@@ -20,7 +20,7 @@ from pyswarm.agent_runtime.builder.layer_writer import flattened
 from pyswarm.agent_runtime.builder.plan.image_config import ImageState, after_step, image_config, state_from_config
 from pyswarm.agent_runtime.builder.plan.request import options_of
 from pyswarm.agent_runtime.builder.plan.stages import plan
-from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Origin, Plan, Stage, Step, reads_of
+from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Origin, Plan, Run, Stage, Step, reads_of
 from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, confined
 from pyswarm.agent_runtime.builder.session import BuildSession, StepFailed, StepProgress
 from pyswarm.agent_runtime.components import RuntimeComponents
@@ -55,10 +55,22 @@ class Builder:
         if not request.is_relayed:
             return await self._build(request, session, scratch)
         request = confined(request, self.relayed.memory_bytes)
-        async with self.relayed.turn(session):
+        async with self.relayed.supervised(session) as take_turn:
+            if request.HasField("dockerfile_text"):
+                return await self._build(request, session, scratch, before_running=take_turn)
+            # Reading the Dockerfile locks its context, which the build that has the turn may need.
+            await take_turn()
             return await self._build(request, session, scratch)
 
-    async def _build(self, request: pb.BuildRequest, session: BuildSession, scratch: Path) -> pb.BuildResult:
+    async def _build(
+        self,
+        request: pb.BuildRequest,
+        session: BuildSession,
+        scratch: Path,
+        *,
+        before_running: Callable[[], Awaitable[None]] | None = None,
+    ) -> pb.BuildResult:
+        """`before_running` is awaited before the first step, if the build has any RUN step."""
         directories = self.directories.in_scope(request.scope)
         names = [image_name(tag) for tag in request.tags]
         options = options_of(request, this_architecture())
@@ -76,6 +88,9 @@ class Builder:
                 await bases.get(build_plan.images)
             for warning in build_plan.warnings:
                 await session.send(warning=warning)
+            actions = (step.action for stage in build_plan.stages.values() for step in stage.steps)
+            if before_running is not None and any(isinstance(action, Run) for action in actions):
+                await before_running()
             sources.needed = build_plan.needed
             new_env = partial(BuildEnvironment, request, build_plan, session, sources)
             stages = _Stages(

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
 from contextlib import AsyncExitStack, aclosing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +21,10 @@ from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
+from pyswarm.common.node.resource_probes import sample_disks
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import InvalidArgument, SwarmError
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import build_pb2 as pb
 
 log = get_logger(__name__)
@@ -44,7 +47,12 @@ class BuildHandlers:
         with _disk_errors("the builder's directory", self._directory):
             directories = BuildDirectories(directory, SYSTEM_CLOCK)
         self.cache = BuildCache(store.writer, directories, SYSTEM_CLOCK)
-        self._builder = Builder(store, parts, directories, RelayedBuilds(memory_limit(settings)))
+        relayed = RelayedBuilds(
+            memory_limit(settings),
+            timeout_seconds=settings.builds_timeout_seconds,
+            sample_disks=partial(sample_disks, NodePaths(Path(parts.preparer.host.root)), try_writing=False),
+        )
+        self._builder = Builder(store, parts, directories, relayed)
         self._committer = Committer(store, parts, updater, directories, SYSTEM_CLOCK)
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()

@@ -1,23 +1,30 @@
 """Confine the builds that clients run through the relay, so that a build cannot starve the services on its node.
 
-A node runs one such build at a time, and one of its RUN steps at a time, so a step's limits bound the whole build. Each
-step is an ordinary container below the common parent cgroup. Its weights therefore compete with each service's, and it
-is the first to be killed when all containers together reach their cap.
+A node runs one such build with RUN steps at a time, and one of those steps at a time, so a step's limits bound the
+whole build. Each step is an ordinary container below the common parent cgroup. Its weights therefore compete with each
+service's, and it is the first to be killed when all containers together reach their cap.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import Final
 
 from pyswarm.agent_runtime.builder.session import BuildSession
 from pyswarm.agent_runtime.kernel.cgroups.limits import DEFAULT_PIDS
+from pyswarm.common.exception_groups import first_error
+from pyswarm.common.log import get_logger
 from pyswarm.common.node.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
+from pyswarm.common.node.resource_pressure import DiskSample, disk_conditions
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.values.human import binary_size
 from pyswarm.proto.errors import PermissionDenied, ResourceExhausted
+from pyswarm.proto.model.conditions import DISK_FULL, INODES_EXHAUSTED
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
+
+log = get_logger(__name__)
 
 OOM_SCORE_ADJ: Final = 1000
 IO_WEIGHT: Final = 10
@@ -26,6 +33,7 @@ CPU_SHARES: Final = 64
 """A container has 1024 by default."""
 WAITING_BUILDS_MAX: Final = 32
 WAIT_SECONDS_MAX: Final = 3600.0
+DISK_CHECK_SECONDS: Final = 0.25
 
 _MEMORY_FLOOR_BYTES: Final = 512 << 20
 
@@ -82,16 +90,63 @@ def out_of_memory_remedy(limit_bytes: int, node_memory_bytes: int) -> str:
 
 
 class RelayedBuilds:
-    """Admits one relayed build at a time, in order of arrival."""
+    """Queues relayed builds in order of arrival, and stops those that take too long or fill the disk.
 
-    def __init__(self, memory_bytes: int) -> None:
+    `sample_disks` may block.
+    """
+
+    def __init__(
+        self, memory_bytes: int, *, timeout_seconds: float, sample_disks: Callable[[], Sequence[DiskSample]]
+    ) -> None:
         self.memory_bytes = memory_bytes
+        self._timeout_seconds = timeout_seconds
+        self._sample_disks = sample_disks
         self._lock = asyncio.Lock()
         self._waiting = 0
 
     @asynccontextmanager
-    async def turn(self, session: BuildSession) -> AsyncIterator[None]:
-        """Raises ResourceExhausted."""
+    async def supervised(self, session: BuildSession) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+        """Yield a function that waits for the build's turn, which lasts until the block ends.
+
+        Raises ResourceExhausted.
+        """
+        time_limit = asyncio.timeout(self._timeout_seconds)
+        try:
+            async with AsyncExitStack() as turn, time_limit, asyncio.TaskGroup() as tasks:
+                watch = tasks.create_task(self._watch_disks(), name="build-disk-watch")
+                yield partial(self._take_turn, session, turn, time_limit)
+                watch.cancel()
+        except BaseExceptionGroup as failures:
+            raise first_error(failures) from None
+        except TimeoutError:
+            if not time_limit.expired():
+                raise
+            raise ResourceExhausted(
+                f"the build was stopped at the node's time limit of {self._timeout_seconds:g} seconds",
+                remedy="Check whether its last step hangs. If it needs more time, raise `timeout-seconds` under "
+                "[builds] in the node's config.toml and restart pyswarm there.",
+            ) from None
+
+    async def _watch_disks(self) -> None:
+        """Raise at the level at which the node's conditions clear, so that a build ends before it causes one."""
+        while True:
+            disks = await asyncio.to_thread(self._sample_disks)
+            conditions = disk_conditions(disks, active=(DISK_FULL, INODES_EXHAUSTED))
+            if (condition := next(conditions, None)) is not None:
+                log.warning("stopping a relayed build", reason=condition.message)
+                raise ResourceExhausted(
+                    f"the build was stopped to protect the services on its node: {condition.message}",
+                    remedy=f"Make the build write less, or ask an admin to free space. {condition.remedy}",
+                )
+            await asyncio.sleep(DISK_CHECK_SECONDS)
+
+    async def _take_turn(self, session: BuildSession, turn: AsyncExitStack, time_limit: asyncio.Timeout) -> None:
+        time_limit.reschedule(None)
+        await turn.enter_async_context(self._turn(session))
+        time_limit.reschedule(asyncio.get_running_loop().time() + self._timeout_seconds)
+
+    @asynccontextmanager
+    async def _turn(self, session: BuildSession) -> AsyncIterator[None]:
         if not self._lock.locked() and not self._waiting:
             async with self._lock:
                 yield

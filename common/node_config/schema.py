@@ -270,6 +270,16 @@ class NodeSettings:
             section="builds",
         ),
     ]
+    builds_timeout_seconds: Annotated[
+        float,
+        SettingInfo(
+            checks.seconds,
+            7200,
+            "a number of seconds, at most 86400",
+            "the time limit for a build that a client runs on this node, without its wait for other builds",
+            section="builds",
+        ),
+    ]
     volumes_pool: Annotated[
         str,
         SettingInfo(

@@ -10,14 +10,17 @@ import pytest
 from lib.images.build_host import BuildHost, BuildOutcome
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.agent_runtime.builder.relayed import confined, default_memory_limit
+from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, confined, default_memory_limit
+from pyswarm.agent_runtime.builder.session import BuildSession
 from pyswarm.cli.client.build import Offered, build_image, serve_build
 from pyswarm.cli.projects.build_inputs import UnexpectedRead, read_inputs, read_recipe
 from pyswarm.cli.projects.builds import ImageBuild
 from pyswarm.cli.projects.images import build_request
 from pyswarm.cli.settings import Settings
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.capacity import machine_capacity
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
+from pyswarm.common.node.resource_pressure import DiskSample, Usage
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, ResourceExhausted
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -52,6 +55,35 @@ def test_a_client_can_only_lower_the_limits(requested: int, node: int, limit: in
 def test_a_relayed_build_cannot_use_the_host_network(fields: dict[str, Any]) -> None:
     with pytest.raises(PermissionDenied, match="cannot use"):
         confined(pb.BuildRequest(**fields), 0)
+
+
+async def test_a_build_ends_at_its_time_limit_which_excludes_its_wait() -> None:
+    builds = RelayedBuilds(0, timeout_seconds=0.05, sample_disks=list)
+    turns = []
+
+    async def hang() -> None:
+        async with builds.supervised(BuildSession(SYSTEM_CLOCK)) as take_turn:
+            await take_turn()
+            turns.append(True)
+            await asyncio.Event().wait()
+
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        errors = await asyncio.gather(hang(), hang(), hang(), return_exceptions=True)
+    assert all(isinstance(error, ResourceExhausted) and "timeout-seconds" in error.remedy for error in errors)
+    assert len(turns) == 3
+
+
+async def test_a_build_is_stopped_before_the_node_reports_a_full_disk() -> None:
+    disks = [DiskSample(path="/data", space=Usage(5000 * MIB, 10_000 * MIB))]
+    builds = RelayedBuilds(0, timeout_seconds=TIMEOUT_SECONDS, sample_disks=lambda: disks)
+
+    async def fill_disk() -> None:
+        async with builds.supervised(BuildSession(SYSTEM_CLOCK)):
+            disks[0] = DiskSample(path="/data", space=Usage(150 * MIB, 10_000 * MIB))
+            await asyncio.Event().wait()
+
+    with pytest.raises(ResourceExhausted, match="/data is full"):
+        await fill_disk()
 
 
 @on_node
@@ -107,7 +139,7 @@ async def test_a_relayed_step_runs_with_the_nodes_limits(node: BuildHost) -> Non
 
 
 @on_node
-async def test_a_relayed_build_waits_for_the_one_before_it_but_a_local_one_does_not(node: BuildHost) -> None:
+async def test_a_relayed_build_waits_for_the_one_before_it_unless_it_runs_nothing(node: BuildHost) -> None:
     first, second = BuildOutcome(), BuildOutcome()
     async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as tasks:
         running = tasks.create_task(relayed_build(node, "FROM base\nRUN echo started; sleep 600", first))
@@ -115,7 +147,8 @@ async def test_a_relayed_build_waits_for_the_one_before_it_but_a_local_one_does_
             await node.builder.ListBuildCache(pb.ListBuildCacheRequest())
         waiting = tasks.create_task(relayed_build(node, "FROM base\nRUN echo second", second))
         assert (await node.build("FROM base\nRUN echo local")).log_text == "local\n"
-        assert [update.name for update in second.updates] == ["[internal] waiting for another build on this node"]
+        await relayed_build(node, "FROM base\nCOPY <<END /shipped\ntext\nEND", BuildOutcome())
+        assert second.updates[-1].name == "[internal] waiting for another build on this node"
         running.cancel()
         await waiting
     assert second.log_text == "second\n"

@@ -53,6 +53,7 @@ upload-mbit = 100
 remove-above-percent = 0
 [builds]
 memory = "2g"
+timeout-seconds = 600
 [volumes]
 pool = "/mnt/pool"
 [docker-api]
