@@ -51,13 +51,16 @@ class Catalogue:
 
     def images(self) -> list[pb.Image]:
         by_id: dict[str, tuple[pb.Image, set[str]]] = {}
+        public_ids = set()
         for digest, names in sorted(self.references.by_digest().items()):
             image = self.info(digest).summary
             # One image may have two manifests, for example one from a registry and one from an archive.
             by_id.setdefault(image.id, (image, set()))[1].update(names)
+            if not self.references.origins.of(digest).is_private:
+                public_ids.add(image.id)
         images = []
         for _, (image, all_names) in sorted(by_id.items()):
-            images.append(pb.Image(references=sorted(all_names)))
+            images.append(pb.Image(references=sorted(all_names), is_private=image.id not in public_ids))
             images[-1].MergeFrom(image)
         return images
 

@@ -203,7 +203,9 @@ class Exchange:
                     if not self._content.is_intact(digest_of(document)):
                         await run_to_completion(partial(self._content.put, document))
                 digest = digest_of(documents.manifest)
-                self._catalogue.references.assign_names([str(reference)], digest, for_task=True)
+                self._catalogue.references.assign_names(
+                    [str(reference)], digest, for_task=True, is_private=request.is_private
+                )
                 if documents.index or not request.is_of_cluster:
                     self._catalogue.references.origins.add(
                         digest, f"{reference.name}@{reference.digest}", nested_indexes=map(digest_of, nested)

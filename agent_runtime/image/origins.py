@@ -2,7 +2,7 @@
 
 Only three things depend on it: what is shown to users; names like `x@sha256:…`, which a pull restores; and which images
 garbage collection may remove (fewer without it). So the file is not synced, and a failure to read or write it is not
-fatal.
+fatal. It is synced only while it marks an image as private.
 """
 
 from collections.abc import Collection, Iterable
@@ -25,6 +25,8 @@ class ImageOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
     used_at: float = 0.0
     is_copy: bool = False
     """The image was fetched for a task, and has not been pulled, loaded, built or tagged here since."""
+    is_private: bool = False
+    """The copy is of a stack's cluster image, which tasks and relayed builds get only by its pinned name."""
     nested_indexes: tuple[str, ...] = ()
     """Digests of the intermediate indexes between those in `digests` and the manifest. They are kept as blobs."""
 
@@ -72,8 +74,8 @@ class Origins:
     def tagged(self, image: str, now: float) -> None:
         self._set(image, replace(self.of(image), tagged_at=now))
 
-    def set_is_copy(self, image: str, *, is_copy: bool) -> None:
-        self._set(image, replace(self.of(image), is_copy=is_copy))
+    def set_is_copy(self, image: str, *, is_copy: bool, is_private: bool = False) -> None:
+        self._set(image, replace(self.of(image), is_copy=is_copy, is_private=is_private))
 
     def used(self, images: Iterable[str], now: float) -> None:
         stale = [image for image in images if abs(now - self.of(image).used_at) >= _USED_AT_RESOLUTION_SECONDS]
@@ -94,7 +96,9 @@ class Origins:
         self._write()
 
     def _write(self) -> None:
+        # An unsynced replacement can be empty after a power failure, so every write must protect the marks.
+        sync = Sync.FULL if any(origin.is_private for origin in self._origins.values()) else Sync.NONE
         try:
-            atomic_write(self._file, msgspec.json.encode(self._origins), sync=Sync.NONE)
+            atomic_write(self._file, msgspec.json.encode(self._origins), sync=sync)
         except OSError as error:
             log.warning("failed to write image origins", error=error)

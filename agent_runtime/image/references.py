@@ -58,10 +58,17 @@ class References:
         """Return the names of a repository that have a tag and no digest."""
         return tuple(sorted(name for name in self._digests if name.startswith(f"{repository}:") and "@" not in name))
 
-    def assign_names(self, names: Iterable[str], digest: str, *, for_task: bool = False) -> None:
-        """Point names at an image. The images that they pointed to before are kept, with or without a name."""
-        is_copy = for_task and (digest not in self._digests.values() or self.origins.of(digest).is_copy)
-        self.origins.set_is_copy(digest, is_copy=is_copy)
+    def assign_names(
+        self, names: Iterable[str], digest: str, *, for_task: bool = False, is_private: bool = False
+    ) -> None:
+        """Point names at an image. The images that they pointed to before are kept, with or without a name.
+
+        `is_private` applies only to a copy that is new on this node: tasks may rely on an image that it already has.
+        """
+        is_new, origin = digest not in self._digests.values(), self.origins.of(digest)
+        is_copy = for_task and (is_new or origin.is_copy)
+        is_private = is_copy and (is_private if is_new else origin.is_private)
+        self.origins.set_is_copy(digest, is_copy=is_copy, is_private=is_private)
         assigned = dict.fromkeys(names, digest)
         mapping = self._digests | assigned | {_NAMELESS + digest: digest}
         is_retagged = any(self._digests.get(name) != digest for name in assigned)

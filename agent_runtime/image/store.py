@@ -222,8 +222,8 @@ class ImageStore:
 
     def was_pulled_as(self, image: LocalImage, reference: str) -> bool:
         """Whether an image came from the repository that a reference names, as opposed to being built or loaded."""
-        repository = parse_reference(reference).name
-        return any(name.startswith(f"{repository}@") for name in self._references.origins.of(image.digest).digests)
+        repository, origin = parse_reference(reference).name, self._references.origins.of(image.digest)
+        return not origin.is_private and any(name.startswith(f"{repository}@") for name in origin.digests)
 
     def _is_present(self, digest: str, with_recipes: bool) -> bool:
         return self._catalogue.is_complete(digest) and (not with_recipes or self._catalogue.has_recipes(digest))

@@ -113,7 +113,7 @@ class ImageWriter:
         that garbage collection may remove it once the cluster no longer retains it here.
         """
         references = self.catalogue.references
-        references.assign_names(() if for_cluster else names, digest, for_task=for_cluster)
+        references.assign_names(() if for_cluster else names, digest, for_task=for_cluster, is_private=for_cluster)
         if for_cluster:
             references.origins.used([digest], SYSTEM_CLOCK.now())
 

@@ -5,8 +5,7 @@ of the form `STACK_NAME`, which have no registry or path, and which that stack t
 images of its own stacks, and those that an admin has stored without an owner.
 """
 
-import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -23,30 +22,30 @@ from pyswarm.proto.model.spec import images_of
 if TYPE_CHECKING:
     from pyswarm.manager.access.services import ServiceRules
 
-_IMAGE_ID: Final = re.compile(r"(?:sha256:)?[0-9a-f]{4,64}")
-"""What a node's runtime takes for an image ID, or for a prefix of one."""
-
 _RENAME: Final = "Use another name, or ask an admin."
 
 
 def is_foreign(rights: Rights, snapshot: Snapshot, text: str) -> bool:
-    """Whether a reference could select another stack's image, in the cluster or among the copies on a node.
+    """Whether a reference selects another stack's cluster image, by name or by digest.
 
-    Nodes retain copies after the cluster has dropped an image, so a name is judged by its form if it is not stored.
+    A node gives a task its copy of such an image only for a pinned reference (`Image.is_private`). That covers image
+    IDs, names that a service had before the image was stored, and copies that outlive the cluster's record.
     """
     if rights.scope is None:
         return False
-    if _IMAGE_ID.fullmatch(text):
-        return True
     try:
         reference = parse_reference(text)
     except InvalidReference:
         return False  # validation reports it
-    for images in (snapshot.found_by(ClusterImage, "digest", reference.digest), images_named(snapshot, text)):
-        if images and not any(map(rights.can_read_image, images)):
-            return True
-    stacks = _possible_stacks(reference)
-    return bool(stacks) and not any(map(rights.has_stack, stacks)) and not images_named(snapshot, text)
+    if _is_unreadable(rights, images_named(snapshot, text)):
+        return True
+    by_digest = snapshot.found_by(ClusterImage, "digest", reference.digest)
+    if not _is_unreadable(rights, by_digest):
+        return False
+    # A stack may load a copy of a registry's image, which must not restrict the services that already run that one.
+    is_loaded = not any(image.built_on for image in by_digest)
+    templates = (service.spec.task_template for service in snapshot.services())
+    return not (is_loaded and not _possible_stacks(reference) and any(text in images_of(t) for t in templates))
 
 
 def owner_of(rights: Rights, snapshot: Snapshot, name: str, requested_stack: str) -> str:
@@ -82,6 +81,10 @@ def write_refusals(
     ):
         message = f"a service outside stack {stack}, or one that only an admin may change, uses this name"
         yield Refusal("image", name, "", message, _RENAME)
+
+
+def _is_unreadable(rights: Rights, images: Collection[ClusterImage]) -> bool:
+    return bool(images) and not any(map(rights.can_read_image, images))
 
 
 def _possible_stacks(reference: ImageReference) -> list[str]:

@@ -68,9 +68,10 @@ class Fetcher:
             return pb.ImageRequest(digest=digest, ticket=assignment().ticket)
 
         sources = [Source(peer, self._certificates, make_request) for peer in assignment().sources]
-        attempt = _Attempt(
-            self._runtime, pb.BeginImageRequest(reference=reference, is_of_cluster=is_of_cluster), digest, status
+        begin = pb.BeginImageRequest(
+            reference=reference, is_of_cluster=is_of_cluster, is_private=assignment().is_private
         )
+        attempt = _Attempt(self._runtime, begin, digest, status)
         bad_sources = {
             source: description for source in sources if (description := self._bad_data.get((digest, source.node_id)))
         }

@@ -81,7 +81,9 @@ class ImageWatch:
     def assignment_of(self, image: ClusterImage, node_id: str) -> pb.AssignedImage:
         """Return what a node needs to fetch a cluster image once, without retaining it."""
         snapshot = self._store.view
-        assignment = pb.AssignedImage(id=image.digest, reference=image.id, is_of_cluster=True)
+        assignment = pb.AssignedImage(
+            id=image.digest, reference=image.id, is_of_cluster=True, is_private=bool(image.stack)
+        )
         holders = [id for id in image.holders if id != node_id and is_up(snapshot.node(id))]
         self._add_access(assignment, snapshot, node_id, dict.fromkeys(holders, True))
         return assignment
@@ -161,6 +163,7 @@ class ImageWatch:
         sources = {id: id in holders or not tree.has_it(id) for id in source_ids}
         self._add_access(assignment, snapshot, session.node_id, sources)
         assignment.is_of_cluster = bool(cluster_images)
+        assignment.is_private = bool(cluster_images) and all(image.stack for image in cluster_images)
         self._fetching.add(session)
         self._has_fetching.set()
         return assignment

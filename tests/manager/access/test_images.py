@@ -106,8 +106,8 @@ def test_an_operator_removes_only_images_that_its_stacks_own() -> None:
 @pytest.mark.parametrize(
     "reference",
     [
-        *("bank_web", "docker.io/library/bank_web:latest", FOREIGN.id, "removed_web"),
-        *(f"shop_web@{FOREIGN.digest}", f"registry.invalid/any@{FOREIGN.digest}", "sha256:abcd", "abcd12"),
+        *("bank_web", "docker.io/library/bank_web:latest", FOREIGN.id),
+        *(f"shop_web@{FOREIGN.digest}", f"registry.invalid/any@{FOREIGN.digest}"),
     ],
 )
 def test_a_scoped_operator_cannot_run_another_stacks_image(reference: str) -> None:
@@ -126,3 +126,15 @@ def test_a_scoped_operator_may_use_own_shared_and_registry_images(reference: str
 
 def test_a_scoped_user_lists_its_images_without_a_service() -> None:
     assert list(view_of(Snapshot.of(a_cluster(), OWN, FOREIGN, SHARED), SCOPED).all(ClusterImage)) == [OWN]
+
+
+@pytest.mark.parametrize("reference", ["my_app:1", "bank_tool", "bank_web:old", "cafe", f"sha256:{'a' * 64}"])
+def test_a_scoped_operator_still_deploys_the_images_that_root_has_built_on_a_node(reference: str) -> None:
+    authorize(SCOPED, SNAPSHOT, [Create(a_service("new", spec=in_stack("shop_new", image=reference), version=0))])
+
+
+def test_loading_a_copy_of_a_registrys_image_does_not_restrict_the_services_that_run_it() -> None:
+    reference = f"registry.invalid/postgres:16@{FOREIGN.digest}"
+    database = a_service("s1", spec=in_stack("shop_db", image=reference))
+    assert not is_foreign(SCOPED, Snapshot.of(a_cluster(), FOREIGN, database), reference)
+    assert is_foreign(SCOPED, Snapshot.of(a_cluster(), replace(FOREIGN, built_on="n1"), database), reference)

@@ -166,8 +166,11 @@ class Images:
         raise next(iter(refusals.values()))
 
     async def _local_image(self, reference: str) -> pb.Image | None:
-        """Return the image that this node has by that name, preferably one that has the tag itself."""
-        images = await self._runtime.images()
+        """Return the image that this node has by that name, preferably one that has the tag itself.
+
+        A stack's image needs a pinned reference, because the managers can check no other against the user's scope.
+        """
+        images = [image for image in await self._runtime.images() if "@" in reference or not image.is_private]
         matches = [
             img for img in images if any(_matches_reference(name, reference) for name in (*img.references, img.id))
         ]

@@ -66,3 +66,15 @@ async def test_a_failed_pull_raises_its_cause():
     runtime.failures["pull"] = Unavailable("the registry does not answer")
     with pytest.raises(Unavailable, match="the registry does not answer"):
         await Images(runtime).pull("web:1")
+
+
+async def test_a_stacks_image_is_found_only_by_its_pinned_name():
+    """The managers check a pinned name. A tag or an ID may be older than the image, or outlive its record."""
+    runtime, image_id, pinned = SlowRegistry(), f"sha256:{'1' * 64}", f"bank_web:latest@sha256:{'2' * 64}"
+    runtime.here = [pb.Image(id=image_id, references=[f"docker.io/library/{pinned}"], is_private=True)]
+    for reference in ("bank_web", image_id):
+        runtime.failures["pull"] = Unavailable("the registry does not answer")
+        with pytest.raises(Unavailable):
+            await Images(runtime).pull(reference)
+    runtime.failures["pull"] = Unavailable("the registry does not answer")
+    assert (await Images(runtime).pull(pinned)).id == image_id
