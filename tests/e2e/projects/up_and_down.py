@@ -166,6 +166,18 @@ def test_an_interrupted_deploy_that_fails_is_undone_by_the_next_run(developer: D
     assert [developer.get(developer.url(port)) for port in (8001, 8002)] == ["one\n", "one\n"]
 
 
+def test_an_update_that_is_rolled_back_during_a_build_is_not_taken_for_another_deploy(developer: Developer) -> None:
+    compose(developer, page_service("web", "one", 8001))
+    developer.ok("up")
+    never_healthy = "healthcheck: {test: [CMD, 'false'], interval: 1s, retries: 4}"
+    compose(developer, page_service("web", "two", 8001, never_healthy))
+    developer.ok("up", "--no-wait")
+    compose(developer, page_service("web", "three", 8001), f"  slow:\n    build: .\n    {QUICK}\n")
+    developer.write({"Dockerfile": f'FROM {BUSYBOX}\nRUN sleep 8\nCMD ["sleep", "999"]\n'})
+    developer.ok("up")
+    assert developer.get(developer.url(8001)) == "three\n"
+
+
 def test_a_failed_deploy_does_not_undo_a_later_one(developer: Developer) -> None:
     compose(developer, page_service("web", "one", 8001))
     developer.ok("up")
