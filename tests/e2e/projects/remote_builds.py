@@ -119,7 +119,7 @@ def test_a_cut_connection_ends_the_build_and_stores_nothing(cluster: Cluster, de
         assert any("started-2" in line for line in process.stderr)
         process.kill()
 
-    build(developer, f"{developer.name}_next", f"FROM {BUSYBOX}\n")  # the node runs one build at a time
+    build(developer, f"{developer.name}_next", f"FROM {BUSYBOX}\nRUN true\n")  # the node runs one build at a time
 
     assert [image.partition(":")[0] for image in stored_images(developer)] == [f"{developer.name}_next"]
 
