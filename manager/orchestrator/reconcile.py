@@ -40,7 +40,11 @@ from pyswarm.manager.orchestrator.updates.connection_draining import (
     stop_first_fallback_at,
     tasks_that_keep_draining,
 )
-from pyswarm.manager.orchestrator.updates.pending_revision import differs_only_in_placement, with_current_version
+from pyswarm.manager.orchestrator.updates.pending_revision import (
+    differs_only_in_placement,
+    with_current_version,
+    with_version_after_seed_change,
+)
 from pyswarm.manager.orchestrator.updates.port_waits import PortWaits
 from pyswarm.manager.orchestrator.updates.retry import (
     keep_old_task_until,
@@ -119,7 +123,7 @@ class _Pass:
         self.reasons: list[str] = []
 
     def plan(self) -> Plan:
-        self._update_pending_tasks()
+        self._adopt_current_version()
         self._end_connection_draining()
         if self.has_cluster_volumes or has_operations(self.snapshot):
             self._stop_for_volume_operations()
@@ -150,7 +154,7 @@ class _Pass:
     def _slots(self) -> Mapping[SlotKey, Slot]:
         return self.table.slots
 
-    def _update_pending_tasks(self) -> None:
+    def _adopt_current_version(self) -> None:
         for task in self.stored.values():
             if (
                 task.state < TaskState.ASSIGNED
@@ -158,6 +162,11 @@ class _Pass:
             ):
                 self._put(updated)
                 self.has_adopted_version = True
+            elif (
+                task.state is TaskState.COMPLETE
+                and (updated := with_version_after_seed_change(self.snapshot, self.service, task)) is not task
+            ):
+                self._put(updated)
 
     def _end_connection_draining(self) -> None:
         draining = [t for t in self.stored.values() if t.drain_connections_until and t.is_draining_connections]

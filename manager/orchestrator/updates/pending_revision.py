@@ -28,6 +28,20 @@ def with_current_version(snapshot: Snapshot, service: Service, task: Task) -> Ta
     return replace(task, spec_version=service.spec_version)
 
 
+def with_version_after_seed_change(snapshot: Snapshot, service: Service, task: Task) -> Task:
+    """Return a completed task at the current spec version, if the last change only concerned seed images.
+
+    An outdated task would be replaced whatever its restart policy says, and so a migration would run twice.
+    """
+    if task.state is not TaskState.COMPLETE or task.spec_version != service.spec_version - 1:
+        return task
+    revision, template = snapshot.revision_of(task), service.spec.task_template
+    if revision is None or revision.ports != service.ports or revision.task_template == template:
+        return task
+    is_unchanged = without_seeds(revision.task_template) == without_seeds(template)
+    return replace(task, spec_version=service.spec_version) if is_unchanged else task
+
+
 def differs_only_in_placement(revision: Revision, service: Service) -> bool:
     """Whether a revision differs from the service's current spec only in where its tasks may run.
 

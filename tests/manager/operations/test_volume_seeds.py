@@ -10,8 +10,8 @@ from pyswarm.manager.operations.cluster_images import _images_in_use
 from pyswarm.manager.operations.stacks import apply_stack
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import STACK_LABEL
-from pyswarm.proto.model.spec import Mount, ReplicatedJob, ServiceSpec
-from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.spec import Mount, ReplicatedJob, RestartPolicy, ServiceSpec
+from pyswarm.proto.model.states import MountType, RestartCondition, UpdateState
 
 
 @pytest.fixture
@@ -22,11 +22,14 @@ def world() -> World:
     return world
 
 
-def deploy(world: World, *, files: str, seed: str, job: ReplicatedJob | None = None) -> ServiceSpec:
+def deploy(
+    world: World, *, files: str, seed: str, job: ReplicatedJob | None = None, restarts: bool = True
+) -> ServiceSpec:
     spec = a_service_spec("shop_db", labels={STACK_LABEL: "shop"}, job=job)
     mounts = (Mount(MountType.IMAGE, files, "/app"), Mount(MountType.VOLUME, "shop_data", "/data", seed_image=seed))
     container = replace(spec.task_template.container_spec, mounts=mounts)
-    spec = replace(spec, task_template=replace(spec.task_template, container_spec=container))
+    policy = RestartPolicy(condition=RestartCondition.ANY if restarts else RestartCondition.NONE)
+    spec = replace(spec, task_template=replace(spec.task_template, container_spec=container, restart_policy=policy))
     world.apply(apply_stack(world.snapshot, "shop", [spec], prune=False, new_id=world.new_id)[0].changes)
     world.settle()
     return spec
@@ -55,3 +58,22 @@ def test_a_job_does_not_run_again(world: World) -> None:
     (task,) = world.tasks("shop_db")
     deploy(world, files="files:1", seed="", job=ReplicatedJob(1, 1))
     assert [(other.id, other.desired_state) for other in world.tasks("shop_db")] == [(task.id, task.desired_state)]
+
+
+@pytest.mark.parametrize("completes_first", [True, False])
+def test_a_completed_task_does_not_run_again(world: World, completes_first: bool) -> None:
+    deploy(world, files="files:1", seed="seed:1", restarts=False)
+    (task,) = world.running("shop_db")
+    if completes_first:
+        world.end(task)
+        world.settle()
+    deploy(world, files="files:1", seed="", restarts=False)
+    if not completes_first:
+        world.end(*world.running("shop_db"))
+        world.settle()
+    service = world.service("shop_db")
+    assert [(other.id, other.spec_version) for other in world.tasks("shop_db")] == [(task.id, service.spec_version)]
+    assert service.update_status.state in (UpdateState.UNSET, UpdateState.COMPLETED)
+
+    deploy(world, files="files:2", seed="", restarts=False)
+    assert len(world.running("shop_db")) == 1
