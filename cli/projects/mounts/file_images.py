@@ -34,7 +34,8 @@ _SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 class Shipment(Struct, frozen=True):
     """What is sent of a source. `selection` has relative paths, each included or not; a later one wins.
 
-    `omitted` are the ignored files and directories that stay behind.
+    `omitted` are the ignored files and directories that stay behind, and `env_files` the ignored `.env` files that
+    are sent.
     """
 
     source: Source
@@ -42,6 +43,7 @@ class Shipment(Struct, frozen=True):
     omitted: tuple[str, ...]
     size_bytes: int
     has_private_files: bool
+    env_files: tuple[str, ...]
 
 
 class ShippedImage(Struct, frozen=True):
@@ -86,7 +88,10 @@ def shipment_of(source: Source, layout: Layout, sources: Sources, masked: Iterab
     )
     _check_sendable(source, entries, at, remedy)
     size_bytes, has_private_files = sum(e.size_bytes for e in entries), any(e.is_private for e in entries)
-    return Shipment(source, tuple(sorted(selection.items())), tuple(sorted(omitted)), size_bytes, has_private_files)
+    env_files = tuple(sorted(e.path for e in entries if e.is_ignored and names.name_of(e.path).startswith(".env")))
+    return Shipment(
+        source, tuple(sorted(selection.items())), tuple(sorted(omitted)), size_bytes, has_private_files, env_files
+    )
 
 
 def _selected(path: str, selection: Mapping[str, bool]) -> bool | None:

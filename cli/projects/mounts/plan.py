@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from pyswarm.cli.compose.containers.companions import map_container_tables
 from pyswarm.cli.compose.containers.mounts import SEED_KEY, WRITABLE_KEY
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
+from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.trees import table_node, text_node, with_entries, without_keys
@@ -29,6 +30,11 @@ from pyswarm.common.values.object_name import stack_service_name
 _SEED_DIGEST_LABEL = "com.pyswarm.volume.seed-digest"
 """`Source.digest` at the time when a volume was first deployed."""
 _OMITTED_SHOWN = 3
+_DATABASE_ALONE = (
+    "is a database file in a mount of its own. SQLite writes its journal beside the file, and that is lost with the "
+    "task: in WAL mode, so are recent transactions. Before you store data, move the file into a directory such as "
+    "./data, and mount that."
+)
 
 _Value = str | bool | Mapping[str, "_Value"]
 
@@ -126,6 +132,8 @@ class _Rewriter:
     def _files_mount(self, mount: DeclaredMount, image: ShippedImage) -> Node:
         self._builds.setdefault(image.build.name, image.build)
         shipment, reason = self._shipments[mount.path], self._layout.decisions[mount.path].reason
+        if shipment.env_files:
+            reason += f"; with {', '.join(shipment.env_files)}, which git ignores"
         if shipment.omitted:
             more = len(shipment.omitted) - _OMITTED_SHOWN
             reason += f"; without {', '.join(shipment.omitted[:_OMITTED_SHOWN])}" + f" and {more} more" * (more > 0)
@@ -169,6 +177,10 @@ class _Rewriter:
         mount = replace(mount, source=display_path(path), target=target) if path != mount.path else mount
         is_single_node = not mount.container.is_global
         reason = f"{self._layout.decisions[path].reason}; {content}" + "; a copy on each node" * (not is_single_node)
+        if location.is_file and not mount.read_only and self._is_database(path):
+            reason += "; a journal beside it is not kept"
+            if not volume.is_deployed:  # later, mounting the directory instead would leave the data behind
+                self._warnings.add(mount.node.location, display_path(path), _DATABASE_ALONE)
         self._add_row(mount, MountKind.DATA, reason, volume.name)
         options: dict[str, _Value] = {
             # A bind mount hides what the image has at its target.
@@ -178,6 +190,10 @@ class _Rewriter:
         }
         entries: dict[str, _Value] = {"type": "volume", "source": volume.name, "volume": options, SEED_KEY: seed}
         return _mount_node(mount, {**entries, SINGLE_NODE_KEY: is_single_node, EXCLUSIVE_KEY: mount.is_exclusive})
+
+    def _is_database(self, path: str) -> bool:
+        source = self._sources.by_path.get(path)
+        return names.is_database_file(path) or (source is not None and any(e.is_database for e in source.entries))
 
     def _declare_data_volume(self, volume: DataVolume) -> None:
         source, at = self._sources.by_path.get(volume.path), location_of(volume.path, self._declarations)
@@ -241,15 +257,14 @@ class _Rewriter:
         self._new_volumes[name] = _node({"name": name, "labels": labels}, at)
 
     def _volume_name(self, key: str) -> str:
-        volume = self._declared_volumes.section(key)
-        return volume.text("name") or (key if _is_external(volume) else f"{self._project.name}_{key}")
+        return name_in_cluster(self._declared_volumes.section(key), key=key, stack=self._project.name)
 
     def _is_single_node(self, key: str) -> bool:
         """Whether a declared volume is a plain local one, which the services that name it expect to share."""
         volume = self._declared_volumes.section(key)
         if volume.get(SINGLE_NODE_KEY) is not None:
             return volume.flag(SINGLE_NODE_KEY)
-        is_plain = volume.text("driver") in ("", LOCAL) and not volume.pairs("driver_opts") and not _is_external(volume)
+        is_plain = volume.text("driver") in ("", LOCAL) and not volume.pairs("driver_opts") and not is_external(volume)
         users = [m for m in self._declarations.mounts if m.syntax is Syntax.NAMED and m.source == key]
         is_per_task = has_placeholder(volume.text("name")) or any(mount.container.is_global for mount in users)
         return is_plain and bool(users) and not is_per_task
@@ -264,10 +279,6 @@ class _Rewriter:
     def _add_row(self, mount: DeclaredMount, kind: MountKind, reason: str, name: str = "") -> None:
         source = display_path(mount.path) if mount.path and mount.source.startswith("/") else mount.source
         self._rows.append(MountRow(mount.container.service, source, mount.target, kind, reason, name, mount.read_only))
-
-
-def _is_external(volume: Section) -> bool:
-    return isinstance(volume.get("external"), Table) or volume.flag("external")
 
 
 def _mount_node(mount: DeclaredMount, entries: Mapping[str, _Value]) -> Table:

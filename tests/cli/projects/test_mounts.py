@@ -296,6 +296,16 @@ def test_nested_data_stays_where_it_was_first_deployed(folder: Folder) -> None:
     }
 
 
+def test_a_database_file_that_is_mounted_alone_gets_a_warning_until_it_is_deployed(folder: Folder) -> None:
+    folder.write({"app.db": "x", "data/other.db": "x"})
+    first = folder.plan(web=["./app.db:/app.db", "./data:/data", "./acme.json:/acme.json"])
+    (warning,) = first.stack.warnings
+    assert "./app.db is a database file in a mount of its own" in warning
+    later = folder.plan(first.running())
+    assert not later.stack.warnings
+    assert "a journal beside it is not kept" in later.plan.rows[0].reason
+
+
 def test_configuration_inside_a_data_directory_is_shipped(folder: Folder) -> None:
     folder.write({"data/nginx.conf": "x", "data/cert.pem": "x"})
     planned = folder.plan(app=["./data:/data"], web=["./data/nginx.conf:/nginx.conf:ro", "./data/cert.pem:/c.pem:ro"])
@@ -312,7 +322,7 @@ def test_the_project_directory_is_shipped_without_its_data_and_ignored_files(fol
 
     assert planned.sent("web:/app") == {".env", ".gitignore", "app.js", "compose.yaml", "dist/a.js", "new.js"}
     assert [key for key in planned.mounts if key.startswith("web")] == ["web:/app", "web:/app/app.db", "web:/app/data"]
-    assert "without id.pem, node_modules" in planned.plan.rows[0].reason
+    assert "with .env, which git ignores; without id.pem, node_modules" in planned.plan.rows[0].reason
     included = folder.plan(web=[".:/app"], top={"x-pyswarm": {"./node_modules": "files"}})
     assert "node_modules/a/b.js" in included.sent("web:/app")
 
