@@ -1,5 +1,7 @@
 """Run the passes that turn a loaded Compose project into a stack and the images that it needs."""
 
+from collections.abc import Sequence
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -10,13 +12,13 @@ from pyswarm.cli.projects.builds import ImageBuild, with_builds
 from pyswarm.cli.projects.external_volumes import with_volume_labels
 from pyswarm.cli.projects.loading import parse_project
 from pyswarm.cli.projects.mounts import DeployedMounts, MountPlan, inspect_sources, plan_mounts
-from pyswarm.cli.projects.selection import with_shared_seeds
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.states import MountType
 
 
 class Translation(Struct, frozen=True):
-    """`project` is the result of all passes. In `stack`, the images of `builds` and `mounts.builds` are bare names."""
+    """In `stack`, the images of `builds` and `mounts.builds` are bare names."""
 
-    project: Project
     stack: StackFile
     builds: tuple[ImageBuild, ...]
     mounts: MountPlan
@@ -30,6 +32,19 @@ def translate_project(project: Project, deployed: DeployedMounts, *, start_empty
     """
     project, builds = with_builds(project)
     mounts = plan_mounts(project, inspect_sources(project), deployed, start_empty=start_empty)
-    project = with_compose_networking(with_volume_labels(mounts.project))
-    stack = parse_project(project)
-    return Translation(project, replace(stack, services=with_shared_seeds(stack.services)), builds, mounts)
+    stack = parse_project(with_compose_networking(with_volume_labels(mounts.project)))
+    return Translation(replace(stack, services=with_shared_seeds(stack.services)), builds, mounts)
+
+
+def with_shared_seeds(specs: Sequence[ServiceSpec]) -> tuple[ServiceSpec, ...]:
+    """Give a volume's seed to all its mounts: whichever task starts first creates the volume."""
+    seeds = {m.source: m.seed_image for spec in specs for m in mounts_of(spec.task_template) if m.seed_image}
+
+    def seeded(container: ContainerSpec) -> ContainerSpec:
+        mounts = (
+            replace(m, seed_image=m.seed_image or seeds.get(m.source, "")) if m.type is MountType.VOLUME else m
+            for m in container.mounts
+        )
+        return replace(container, mounts=tuple(mounts))
+
+    return tuple(replace(spec, task_template=map_containers(spec.task_template, seeded)) for spec in specs)

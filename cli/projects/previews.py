@@ -23,8 +23,6 @@ from pyswarm.proto.model.spec import PortConfig, ServiceSpec, mounts_of
 from pyswarm.proto.model.users import DEFAULT_PORTS, PortRange, UserSpec
 from pyswarm.proto.v1 import users_pb2
 
-__all__ = ["as_preview", "assign_ports", "check_hosts", "with_free_ports", "with_own_names"]
-
 _REPLACED_NAME: Final = "instead-of-{}"
 """The name of a preview's port that got another number. It lets a later deploy find that number again."""
 

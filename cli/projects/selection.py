@@ -1,14 +1,12 @@
-"""Decide which services one `up` deploys, in which order, and what it keeps of their deployed specs (pure)."""
+"""Decide which services one `up` deploys, and in which order (pure)."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-
-from msgspec.structs import replace
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import NotFound
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
-from pyswarm.proto.model.states import MountType, StartCondition
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import StartCondition
 
 
 def named_services(stack: str, specs: Sequence[ServiceSpec], keys: Sequence[str]) -> frozenset[str]:
@@ -52,33 +50,6 @@ def deferred_services(specs: Sequence[ServiceSpec], *, pending: Collection[str])
             if dependency.condition is StartCondition.COMPLETED and dependency.service in pending:
                 waiting.append(spec.name)
     return reachable(waiting, lambda name: dependents.get(name, ()))
-
-
-def with_deployed_seeds(specs: Sequence[ServiceSpec], deployed: Mapping[str, ServiceSpec]) -> list[ServiceSpec]:
-    """Return the specs with the volume seeds that the same services have now."""
-    return [_with_seeds(spec, _seeds_of([deployed[spec.name]] if spec.name in deployed else [])) for spec in specs]
-
-
-def with_shared_seeds(specs: Sequence[ServiceSpec]) -> tuple[ServiceSpec, ...]:
-    """Give a volume's seed to all its mounts: whichever task starts first creates the volume."""
-    seeds = _seeds_of(specs)
-    return tuple(_with_seeds(spec, seeds) for spec in specs)
-
-
-def _seeds_of(specs: Iterable[ServiceSpec]) -> dict[str, str]:
-    mounts = (mount for spec in specs for mount in mounts_of(spec.task_template))
-    return {mount.source: mount.seed_image for mount in mounts if mount.seed_image}
-
-
-def _with_seeds(spec: ServiceSpec, seeds: Mapping[str, str]) -> ServiceSpec:
-    def seeded(container: ContainerSpec) -> ContainerSpec:
-        mounts = (
-            replace(m, seed_image=m.seed_image or seeds.get(m.source, "")) if m.type is MountType.VOLUME else m
-            for m in container.mounts
-        )
-        return replace(container, mounts=tuple(mounts))
-
-    return replace(spec, task_template=map_containers(spec.task_template, seeded)) if seeds else spec
 
 
 def build_name_of(image: str) -> str:

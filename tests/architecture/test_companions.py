@@ -33,7 +33,7 @@ ALLOWED = {
         common/specs/privileges.py manager/dispatcher/assignments.py manager/scheduler/least_loaded.py""",
     "modules that go through the companions themselves": """
         cli/view/services/service_pretty.py common/clients/image_pinning.py common/docker_api/cluster/template_json.py
-        cli/projects/image_volumes.py common/specs/differences.py common/specs/gpu_reservations.py
+        common/specs/differences.py common/specs/gpu_reservations.py
         manager/orchestrator/updates/in_place.py""",
 }
 

@@ -6,11 +6,11 @@ import pytest
 from lib.builders import a_service
 from msgspec.structs import replace
 
-from pyswarm.cli.compose.project.copies import within_scope
+from pyswarm.cli.compose.project.copies import as_preview, within_scope
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.networking import with_compose_networking
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
-from pyswarm.cli.projects.previews import as_preview, assign_ports, check_hosts
+from pyswarm.cli.projects.previews import assign_ports, check_hosts
 from pyswarm.proto.errors import AlreadyExists, InvalidStackFile, ResourceExhausted
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.routes import Route

@@ -21,12 +21,12 @@ from lib.project_folder import Folder
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.command_lines import split_command
+from pyswarm.cli.compose.project.copies import as_preview
 from pyswarm.cli.projects.dockerfile_reads import predict_reads
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import DeployedMounts
 from pyswarm.cli.projects.mounts.git_status import GitStatus
 from pyswarm.cli.projects.pipeline import translate_project
-from pyswarm.cli.projects.previews import as_preview
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.common.dockerfile.location import InvalidDockerfile
 from pyswarm.proto.errors import InvalidStackFile, SwarmError
