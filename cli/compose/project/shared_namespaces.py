@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import SERVICE, SIDECAR
+from pyswarm.cli.compose.project.merging import content_of
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.trees import services_of, with_entries, without_keys
 from pyswarm.cli.compose.reader import Section, did_you_mean
@@ -184,7 +185,7 @@ def _with_task_settings(table: Table, guest: Section, warnings: Warnings) -> Tab
     for key in (*_NETWORK_SETTINGS, *_TASK_SETTINGS):
         if (node := guest.get(key)) is not None and owner.get(key) is None:
             additions[key] = node
-        elif node is not None and _plain(node) != _plain(table.entries[key]):
+        elif node is not None and content_of(node) != content_of(table.entries[key]):
             guest.ignore(key, "the service whose network it joins sets another value for the whole task", warnings)
     for key in filter(guest.items, ("ports", "links")):
         additions[key] = Sequence((*owner.items(key), *guest.items(key)), guest.table.keys[key])
@@ -193,13 +194,6 @@ def _with_task_settings(table: Table, guest: Section, warnings: Warnings) -> Tab
         if key not in ("resources", "replicas"):
             deploy.ignore(key, "set it on the service whose network this one joins", warnings)
     return with_entries(table, additions)
-
-
-def _plain(node: Node) -> object:
-    """Return a node's content without its positions."""
-    if isinstance(node, Table):
-        return {key: _plain(value) for key, value in node.entries.items()}
-    return [_plain(item) for item in node.items] if isinstance(node, Sequence) else node.text
 
 
 def _container(service: Section) -> Table:
