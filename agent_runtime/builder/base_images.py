@@ -16,6 +16,10 @@ from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2, runtime_pb2
 
+_CLIENT_LOGIN = (
+    "Check the name, and log in on your machine with `docker login` (on a node: `pyswarm login`). "
+    "Builds do not use the cluster's logins."
+)
 _NO_LOCAL_IMAGES = (
     "An image that only a node has cannot be the base of this build: store it in the cluster first, with "
     "`pyswarm image load` through a context, or `pyswarm image push --cluster` on a manager."
@@ -71,7 +75,10 @@ class BaseImages:
             return await self._pull(base, step)
         except (NotFound, PermissionDenied, Unavailable) as error:
             if local is None:
-                error.remedy = f"{error.remedy} {_NO_LOCAL_IMAGES * self._request.is_relayed}".strip()
+                if self._request.is_relayed:
+                    # The registry client advises `pyswarm login`, which refuses a context.
+                    remedy = _CLIENT_LOGIN if isinstance(error, PermissionDenied) else error.remedy
+                    error.remedy = f"{remedy} {_NO_LOCAL_IMAGES}".strip()
                 raise
             step.status(f"using the node's copy, because the pull failed: {error.message}")
             return local
