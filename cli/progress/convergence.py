@@ -265,7 +265,9 @@ def _slots(service: Service, observation: Observation, goal: Goal, *, is_up_to_d
         tasks = sorted(by_slot[name], key=lambda t: (t.spec_version, t.created_at, t.id))
         desired = [task for task in tasks if task.is_wanted]
         newest = desired[-1] if desired else tasks[-1]
-        recent = [newest, *(t for t in reversed(tasks) if t.id not in goal.previously_ended_ids)]
+        # A task that was replaced while it waited for a node stays pending, with a reason that no longer applies.
+        earlier = (t for t in reversed(tasks) if t.is_wanted or t.state is not TaskState.PENDING)
+        recent = [newest, *(t for t in earlier if t.id not in goal.previously_ended_ids)]
         # A task is expected to lack capacity until its predecessor has stopped.
         is_queued = newest.state is TaskState.PENDING and any(is_stopping(task, observation) for task in tasks)
         is_queued = is_queued or waits_for_volume_operation(newest)

@@ -180,6 +180,12 @@ def test_failures_before_the_request_are_not_reported() -> None:
     assert [slot.error for slot in evaluate_at(web, *old, new, desired=1).progress.slots] == ["no such image"]
 
 
+def test_the_reason_why_a_replaced_task_waited_is_not_reported() -> None:
+    old = a_task("old", state=TaskState.PENDING, desired=TaskState.SHUTDOWN, err="waits for node w2, which is down")
+    new = a_task("new", state=TaskState.STARTING)
+    assert [slot.error for slot in evaluate_at(a_service("web"), old, new, desired=1).progress.slots] == [""]
+
+
 def test_tasks_awaiting_replacement_are_not_reported_as_stalled() -> None:
     web = a_service("web", replicas=2, spec_version=2)
     old, new = running(1, spec_version=1), running(2, spec_version=2)
