@@ -12,7 +12,7 @@ from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.trees import table_node, text_node, with_entries
 from pyswarm.cli.compose.reader import Section
-from pyswarm.common.specs.volume_options import LOCAL, is_named_volume
+from pyswarm.common.specs.volume_options import LOCAL, is_cluster_mount, is_named_volume
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ServiceSpec, mounts_of
 
@@ -57,6 +57,12 @@ def unlisted_volumes(stack: str, specs: Iterable[ServiceSpec]) -> list[str]:
     """Return the project's own volumes whose `name` lacks the stack's prefix. The managers do not list those."""
     own = (mount.source for spec in specs for mount in _named_mounts(spec) if _has_stack_label(mount))
     return sorted({name for name in own if not name.startswith(f"{stack}_")})
+
+
+def cluster_volumes(stack: str, specs: Iterable[ServiceSpec]) -> list[str]:
+    """Return the cluster volumes with the stack's prefix, which `down --volumes` does not delete."""
+    names = {mount.source for spec in specs for mount in _named_mounts(spec) if is_cluster_mount(mount)}
+    return sorted(name for name in names if name.startswith(f"{stack}_"))
 
 
 def may_name(source: str, volume: str) -> bool:

@@ -16,7 +16,7 @@ from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import echo_changes
 from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.projects.external_volumes import declared_names, deletable_volumes, unlisted_volumes
+from pyswarm.cli.projects.external_volumes import cluster_volumes, declared_names, deletable_volumes, unlisted_volumes
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, load_project_name
 from pyswarm.cli.projects.takeover import PROJECT_LABEL
 from pyswarm.cli.records import ServiceRow, TaskList
@@ -112,6 +112,10 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
                 f"volume {name} is not deleted, because its name does not start with {stack}_: "
                 f"an admin can run `pyswarm volume rm {name}` on its node"
                 for name in unlisted_volumes(stack, specs)
+            )
+            echo_warnings(
+                f"cluster volume {name} is not deleted: if nothing needs its data, run `pyswarm volume rm {name}`"
+                for name in cluster_volumes(stack, specs)
             )
         if removal.dry_run:
             _echo_plan(removal, removed, volumes)

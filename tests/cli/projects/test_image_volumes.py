@@ -7,6 +7,7 @@ from lib.volume_world import mounting
 
 from pyswarm.cli.client.stack_volumes import StackVolume
 from pyswarm.cli.projects.external_volumes import (
+    cluster_volumes,
     declared_names,
     deletable_volumes,
     unlisted_volumes,
@@ -74,6 +75,12 @@ def test_down_spares_each_replicas_volume_of_a_remaining_service():
 def test_down_names_the_own_volumes_that_it_cannot_delete():
     mounts = [Mount(MountType.VOLUME, name, f"/{name}", volume=LABELLED) for name in ("pgdata", "shop_data")]
     assert unlisted_volumes("shop", [mounting(*mounts, Mount(MountType.VOLUME, "external", "/e"))]) == ["pgdata"]
+
+
+def test_down_names_the_stacks_cluster_volumes():
+    mounts = [Mount(MountType.VOLUME, name, f"/{name}", volume=VolumeSpec("cluster")) for name in ("shop_db", "other")]
+    local = Mount(MountType.VOLUME, "shop_data", "/data", volume=LABELLED)
+    assert cluster_volumes("shop", [mounting(*mounts, local)]) == ["shop_db"]
 
 
 def test_external_volumes_are_spared_although_they_have_the_stacks_prefix(tmp_path: Path):
