@@ -22,6 +22,7 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.projects.builds import SERVICE, ImageBuild
+from pyswarm.cli.projects.image_volumes import container_origins, image_volume_rows
 from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
 from pyswarm.cli.projects.mounts import MountKind, Upload, fetch_deployed
 from pyswarm.cli.projects.pipeline import Translation, translate_project
@@ -36,7 +37,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.spec import ServiceSpec, images_of, mounts_of
+from pyswarm.proto.model.spec import ServiceSpec, configs_of, images_of, mounts_of, secrets_of
 
 _PLACEHOLDER_DIGEST: Final = "sha256:" + "0" * 64
 """Stands for the digest of an image that has never been built. It is only planned, never deployed."""
@@ -112,6 +113,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     named = named_services(name, stack.services, [owners.get(key, key) for key in options.services])
     selected = named if options.no_deps else with_dependencies(stack.services, named)
     specs = [with_project_label(spec, project.default_name) for spec in stack.services if spec.name in selected]
+    request = _with_used_payloads(request, specs)
     inactive = {stack_service_name(name, key) for key in project.inactive_services}
     orphans = sorted(deployed.specs.keys() - {spec.name for spec in stack.services} - inactive)
     removed = set(orphans) if options.remove_orphans else set()
@@ -136,7 +138,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
 
     restarted = _restart_reasons(deployed, selected, forced=named if options.force_recreate else ())
     # As under Compose, a changed secret or config file is simply used.
-    policy = ContentPolicy(rotated_secrets=frozenset(secret.name for secret in secrets), rotates_configs=True)
+    policy = ContentPolicy(rotated_secrets=frozenset(secret.name for secret in request.secrets), rotates_configs=True)
     deploy = replace(
         deploy_of(request, services, networks=stack.networks, rows=deployed.rows, policy=policy, prune=bool(removed)),
         retained_services=frozenset(deployed.specs.keys() - selected - removed),
@@ -166,6 +168,17 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     deploy = replace(deploy, unchanged_since=planned.version)
     data_volumes = frozenset(row.name for row in translation.mounts.rows if row.kind is MountKind.DATA and row.source)
     return ProjectPlan(summary, request, deploy, specs, builds, images, deployed, uploads, data_volumes)
+
+
+def _with_used_payloads(request: StackRequest, specs: Sequence[ServiceSpec]) -> StackRequest:
+    """Leave the secrets and configs of other services alone: a later rollback would give them the new content."""
+    secrets = {secret.secret_name for spec in specs for secret in secrets_of(spec.task_template)}
+    configs = {config.config_name for spec in specs for config in configs_of(spec.task_template)}
+    return replace(
+        request,
+        secrets=[secret for secret in request.secrets if secret.name in secrets],
+        configs=[config for config in request.configs if config.name in configs],
+    )
 
 
 def _uploads_of(specs: Sequence[ServiceSpec], translation: Translation) -> tuple[Upload, ...]:
@@ -255,5 +268,8 @@ async def _with_details(
     rows = [
         row for row in translation.mounts.rows if stack_service_name(summary.stack, owners[row.service]) in selected
     ]
+    origins, listed = container_origins(translation.mounts.project), {row.name for row in rows}
+    for spec in (service.spec for service in summary.services if service.spec is not None):
+        rows += (row for row in image_volume_rows(spec, origins) if row.name not in listed)
     mounts = summarize_mounts(rows, summary.services, volume_nodes, stack=summary.stack)
     return replace(summary, mounts=tuple(mounts)), unmet

@@ -151,10 +151,11 @@ class Deployment:
             present, absent = (edit.new, edit.old) if is_edited else (edit.old, edit.new)
             self.wait_for(edit.page, present, without=absent)
 
-    def apply(self, edit: Edit) -> None:
-        text = (self.developer.folder / edit.file).read_text()
-        assert text.count(edit.old) == 1
-        self.developer.write({edit.file: text.replace(edit.old, edit.new)})
+    def edit_files(self) -> None:
+        for edit in self.example.edits:
+            text = (EXAMPLES / self.developer.name / edit.file).read_text()
+            assert text.count(edit.old) == 1
+            self.developer.write({edit.file: text.replace(edit.old, edit.new)})
 
     def running_tasks(self) -> set[str]:
         return set(
@@ -226,8 +227,7 @@ def test_a_project_is_edited_redeployed_and_rolled_back(deploy: Deploy, name: st
     assert "is unchanged" in developer.ok("up")
     assert deployment.running_tasks() == tasks
 
-    for edit in deployment.example.edits:
-        deployment.apply(edit)
+    deployment.edit_files()
     developer.ok("up")
     deployment.check_version(is_edited=True)
     deployment.store("second-deploy")
@@ -246,12 +246,20 @@ def test_postgres_ran_its_init_script_and_listens_only_on_loopback(cluster: Clus
         assert developer.laptop.run(f"{BIN}/pg_isready", "-h", node.address, "-p", "8011").returncode == 2
 
 
+def test_the_plan_names_anonymous_volumes_and_those_of_images(deploy: Deploy) -> None:
+    plan = json.loads(deploy("jobs").developer.ok("up", "--dry-run", "--format=json"))
+    data = [(row["service"], row["target"], row["is_new"]) for row in plan["mounts"] if row["kind"] == "data"]
+    assert sorted(data) == [("redis", "/data", False), ("worker", "/var/spool/jobs", False)]
+
+
 def test_the_build_had_its_secret_and_a_profile_starts_on_request(deploy: Deploy) -> None:
     deployment = deploy("portal")
     developer = deployment.developer
     deployment.wait_for(Page(8050, "/version"), "trial")
     assert "portal_console" not in developer.ok("stack", "services", "portal")
-    developer.ok("up", "console")
+    developer.write({"store/password.txt": "not-deployed-yet\n"})
+    assert "secret" not in developer.ok("up", "console")
+    developer.write({"store/password.txt": (EXAMPLES / "portal/store/password.txt").read_text()})
     assert "NOAUTH" in developer.ok("service", "exec", "portal_console", "redis-cli", "-h", "store", "ping")
     deployment.check_version(is_edited=False)
 
@@ -290,7 +298,7 @@ def test_all_projects_come_back_with_their_data_after_a_power_cut(cluster: Clust
 
     for host in cluster.lab.hosts:
         cluster.lab.kill(host)
-    for host in cluster.lab.hosts:
+    for host in reversed(cluster.lab.hosts):  # the workers start without their manager
         cluster.lab.boot(host)
 
     for deployment in deployments:
@@ -298,5 +306,11 @@ def test_all_projects_come_back_with_their_data_after_a_power_cut(cluster: Clust
         deployment.check_version(is_edited=False)
         deployment.store("after-the-cut")
     assert cluster.pyswarm("service", "ps", "-q", "shop_migrate") == migrations
+
+    shop = deploy("shop")
+    shop.edit_files()
+    shop.developer.ok("up")
+    shop.check_version(is_edited=True)
+    shop.check_data()
     assert cluster.lab.registry is not None
     assert not cluster.lab.registry.is_running
