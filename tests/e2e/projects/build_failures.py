@@ -59,7 +59,7 @@ def test_a_base_image_is_pulled_with_the_users_login(cluster: Cluster, developer
     developer.write({"Dockerfile": f"ARG REGISTRY={HOST}\nFROM $REGISTRY/busybox:1\nRUN true\n"})
     with token_registry(cluster.lab, cluster.lab.directory / "registry/storage", tmp_path) as registry:
         registry.set_passwords(ann="anns-password")
-        assert "login" in developer.fails(*build)
+        assert "`docker login`" in developer.fails(*build)
         logins = {"auths": {HOST: {"auth": base64.b64encode(b"ann:anns-password").decode()}}}
         (developer.laptop.home / ".docker").mkdir()
         (developer.laptop.home / ".docker/config.json").write_text(json.dumps(logins))
