@@ -36,6 +36,7 @@ from pyswarm.common.validation.single_node import single_node_problems
 from pyswarm.common.validation.task_volumes import task_volume_problems
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
+from pyswarm.common.values.ports import is_loopback_ipv4
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import (
@@ -51,7 +52,6 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     UpdateConfig,
 )
-from pyswarm.common.values.ports import is_loopback_ipv4
 from pyswarm.proto.model.states import FailureAction, PlacementStrategy, PublishMode, UpdateOrder
 
 GROUP_ID_MAX: Final = 2**32 - 2
