@@ -12,6 +12,7 @@ from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.engine.docker_json.docker_form import as_sent_of, docker_spec
 from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.manager.access.checks import authorize, check_request, permitted
+from pyswarm.manager.access.images import owner_of
 from pyswarm.manager.access.rights import rights_of
 from pyswarm.manager.access.scope import check_new_stack, check_scope
 from pyswarm.manager.access.view import view_of
@@ -39,6 +40,7 @@ from pyswarm.proto.model.objects import (
     STACK_LABEL,
     VERSION_LABEL,
     VERSION_OF_LABEL,
+    ClusterImage,
     ManagerStatus,
     Network,
     Secret,
@@ -379,6 +381,17 @@ def _(size: int) -> Work:
     requested = [shop_spec(n) for n in range(count)]
     plan, _ = with_new_ids(apply_stack, snapshot, "shop", requested, prune=False)()
     return lambda: (check_request(SCOPED_RIGHTS, snapshot, requested), authorize(SCOPED_RIGHTS, snapshot, plan.changes))
+
+
+@shape(authorize, "a new image beside many services")
+def _(size: int) -> Work:
+    snapshot, name = snapshot_of(a_service(f"s{n}", spec=shop_spec(n)) for n in range(size)), "shop_web:latest"
+
+    def store() -> None:
+        image = ClusterImage(name, name=name, stack=owner_of(SCOPED_RIGHTS, snapshot, name, ""))
+        authorize(SCOPED_RIGHTS, snapshot, (Create(image),))
+
+    return store
 
 
 @shape(record_owners, "of many services that share a volume and have one each")
