@@ -335,7 +335,12 @@ def _update_remedy(service: Service, observation: Observation, goal: Goal) -> st
         return _remedy(goal.name)
     if service.update_status.state is not UpdateState.PAUSED:
         return problem.remedy
-    return f"{problem.remedy} To return to the previous version: `pyswarm service rollback {goal.name}`."
+    return f"{problem.remedy} {rollback_advice(goal.name)}"
+
+
+def rollback_advice(service_name: str) -> str:
+    """Return the sentence that ends the remedy for a paused update. A caller that undoes the update must remove it."""
+    return f"To return to the previous version: `pyswarm service rollback {service_name}`."
 
 
 def _lost_port(service: Service, observation: Observation, goal: Goal) -> PortProblem | None:
