@@ -22,7 +22,7 @@ from pyswarm.cli.commands.projects.seeds import drop_used_seeds
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import explaining_refusals
-from pyswarm.cli.progress.convergence import Convergence, Goal, ServiceProgress
+from pyswarm.cli.progress.convergence import Convergence, Goal, ServiceProgress, rollback_advice
 from pyswarm.cli.progress.follow import follow, observe
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.images import build_images, with_images
@@ -258,6 +258,8 @@ class Rollout:
             return await self._failed(failure, "Another command has deployed the stack since, so nothing was undone:")
         except SwarmError as error:
             return await self._failed(failure, f"The previous version was not restored ({error.message}):")
+        # A rollback would now return to the version that has failed.
+        failure = replace(failure, remedy=failure.remedy.removesuffix(rollback_advice(failure.goal.name)).rstrip())
         goals = [
             states[change.name].goal if change.name in states else Goal(change.id, change.name)
             for change in changes

@@ -16,7 +16,7 @@ STEPS = (
     Step("read_marker_in_images", Actor.OPERATOR, 0),
     Step("up_with_other_data", Actor.OPERATOR, 5),
     Step("preview", Actor.OPERATOR, 0),
-    Step("up_broken", Actor.OPERATOR, 1),
+    Step("up_broken", Actor.OPERATOR, 0),  # seed 0 pauses the update, whose usual remedy is a rollback
     Step("up_interrupted", Actor.OPERATOR, 0),
     Step("lose_disk", Actor.ADMIN, 0),
     Step("up_and_roll_back", Actor.OPERATOR, 0),

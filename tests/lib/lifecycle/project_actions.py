@@ -18,6 +18,7 @@ _BROKEN_VERSIONS: tuple[Mapping[str, Any], ...] = (
     {"files": {"app/start.sh": "echo cannot start; exit 3\n"}},
     {"files": {"app/start.sh": f"exit 0; {START_SCRIPT}"}},
     {"files": {"Dockerfile": "FROM scratch\nCOPY missing /\n"}},
+    {"web": {"environment": {"LISTEN": "127.0.0.1:8000"}, "update_config": {"failure_action": "pause"}}},
     {"web": {"entrypoint": ["/missing"]}},
     {"web": {"healthcheck": {"test": "false", "interval": "1s", "retries": 1}}},
 )
@@ -155,12 +156,14 @@ def _deploy_if_different(turn: Turn) -> None:
 def _fail_to_deploy(turn: Turn, *, is_interrupted: bool) -> None:
     _deploy_if_different(turn)
     world, previous, broken = turn.world, _version_in_files(turn), turn.random.choice(_BROKEN_VERSIONS)
-    versions = world.version, world.checkout.page, world.checkout.settings
+    versions, specs = (world.version, world.checkout.page, world.checkout.settings), world.specs()
     _edit(turn)
     if is_interrupted:
         _interrupt_up(turn, **broken)
     if world.deploy(turn.actor, **broken).has_succeeded:
         raise Violation("a broken version was deployed with success")
+    if world.specs() != specs:
+        raise Violation("after a failed `up` and its first remedy, the services do not have their previous specs")
     _check_version(turn, previous)
     world.version, world.checkout.page, world.checkout.settings = versions
 
