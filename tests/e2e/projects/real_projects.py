@@ -168,7 +168,7 @@ Deploy = Callable[[str], Deployment]
 
 def check_out(name: str, folder: Path) -> None:
     """Make `folder` a git repository of the example, and set it up as its author would."""
-    shutil.copytree(EXAMPLES / name, folder, dirs_exist_ok=True)
+    shutil.copytree(EXAMPLES / name, folder, ignore=shutil.ignore_patterns("__pycache__"), dirs_exist_ok=True)
     if (folder / ".env.example").exists():
         shutil.copy(folder / ".env.example", folder / ".env")
     if (folder / "seed.sql").exists():
