@@ -191,8 +191,9 @@ class Rollout:
             progress = reporter.first(Convergence.WORKING)
             fallback = next((goal for goal in goals if goal.name in self._steps), goals[0])
             reason = f"it was not up within {self._options.wait_seconds:g} s"
-            if progress is not None and progress.note:
-                reason += f": {progress.note}"
+            causes = (progress.note, *(slot.wait or slot.error for slot in progress.slots)) if progress else ()
+            if cause := next(filter(None, causes), ""):
+                reason += f": {cause}"
             goal = next((goal for goal in goals if progress and goal.name == progress.name), fallback)
             return Failure(goal, reason, "If it only needs more time, raise --wait-timeout.")
         except FailedPrecondition:

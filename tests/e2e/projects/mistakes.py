@@ -1,0 +1,60 @@
+"""What `up` does about a new user's mistakes."""
+
+from lib.cluster import Cluster
+from lib.project_lab import BUSYBOX, Developer
+
+from pyswarm.deploy.lab.topology import REGISTRY
+
+
+def write(developer: Developer, script: str, *, name: str = "web", image: str = BUSYBOX) -> None:
+    compose = f"""\
+services:
+  {name}:
+    image: {image}
+    command: [sh, -c, "{script}"]
+    ports: ["8001:80"]
+    stop_grace_period: 0s
+    deploy: {{update_config: {{monitor: 1s}}}}
+"""
+    developer.write({"compose.yaml": compose})
+
+
+def test_mistakes_in_an_update_are_explained_and_the_previous_version_serves(developer: Developer) -> None:
+    def tasks() -> str:
+        return developer.ok("stack", "ps", "-q", developer.name)
+
+    serve = "mkdir /www; echo one | tee /www/index.html; exec httpd -f -h /www"
+    write(developer, serve)
+    developer.ok("up")
+    before = tasks()
+
+    write(developer, serve, image=f"{REGISTRY}/bsuybox:1")
+    for flags in (("--dry-run",), ()):
+        assert f"failed to find the image of service {developer.name}_web" in developer.fails("up", *flags)
+    assert tasks() == before
+    error = developer.fails("up", "--pull", "never")
+    assert "No such image" in error
+    assert "| one" not in error
+
+    write(developer, "echo first; sleep 0.1; echo second; exit 3")
+    assert "  | first\n  | second\n" in developer.fails("up")
+
+    write(developer, "exec httpd -f -p 127.0.0.1:80")
+    assert "only on loopback" in developer.fails("up", "--wait-timeout", "8").partition("Error:")[2]
+    assert developer.get(developer.url(8001)) == "one\n"
+
+    write(developer, serve.replace("one", "two"), name="www")
+    assert "add `--remove-orphans`" in developer.fails("up")
+    developer.ok("up", "--remove-orphans")
+    assert developer.get(developer.url(8001)) == "two\n"
+
+
+def test_an_image_that_only_this_node_has_gets_its_volumes_without_a_warning(
+    cluster: Cluster, developer: Developer
+) -> None:
+    image, manager = f"{REGISTRY}/{developer.name}-local:1", cluster.lab.host("m1")
+    write(developer, "exec httpd -f", image=image)
+    developer.write({"Dockerfile": f"FROM {BUSYBOX}\nVOLUME /state\n"})
+    manager.run("pyswarm", "build", "-t", image, str(developer.folder))
+    assert "Warning" not in manager.run("pyswarm", "up", "-f", str(developer.folder / "compose.yaml")).stderr
+    assert '"/state"' in developer.ok("service", "inspect", f"{developer.name}_web")
