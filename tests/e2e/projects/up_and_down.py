@@ -59,7 +59,7 @@ def test_a_project_is_built_edited_rolled_back_and_removed(cluster: Cluster, dev
     plan = developer.ok("up", "--dry-run")
     assert re.search(rf"build +image {name}_web", plan)
     assert re.search(r"\./static:/www/static +shipped", plan)
-    assert re.search(r"\./data:/www/data +data in new volume \S+ on (m1|w1)", plan)
+    assert re.search(r"\./data:/www/data +data in new volume \S+, probably on (m1|w1)", plan)
     assert developer.ok("stack", "ls", "-q") == ""
 
     output = developer.ok("up", "-d")
