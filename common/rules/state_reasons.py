@@ -46,7 +46,7 @@ def copy_origin(copy: VolumeCopy) -> StateReason:
 
 @cache
 def object_name_pattern() -> re.Pattern[str]:
-    """Return the pattern that finds the names of other objects in the text of old records and of agents."""
+    """Return the pattern that finds the names of other objects in the text of old records and of old agents."""
     return re.compile(
         r"\b(?:(?:by|of) (?:the following )?services?:?|in use by (?:networks?|tasks?|containers?)|belongs to stack"
         r"|subnet of network|overlaps that of|service(?= [\w-]++ may still write)"

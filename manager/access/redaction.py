@@ -33,7 +33,7 @@ from pyswarm.proto.model.objects import (
     Service,
     Task,
 )
-from pyswarm.proto.model.reasons import OWNER_ARGUMENT, ReasonCode, StateReason
+from pyswarm.proto.model.reasons import NAME_ARGUMENTS, OWNER_ARGUMENT, ReasonCode, StateReason
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, JobRetry, ManagedVolume, VolumeOperation
@@ -43,7 +43,13 @@ Stored = TypeVar("Stored", bound=Object)
 _PUBLIC_VOLUME_OPTIONS: Final = ("type", "device")
 """The local driver's third option, `o`, holds the password of a CIFS share."""
 _NAME: Final = re.compile(r"(?P<names>[\w-]++(?:\.[\w-]++)*)")
-_QUOTED_CODES: Final = (ReasonCode.WRITER, ReasonCode.WRITER_DOWN, ReasonCode.EXCLUSIVE_MOUNT)
+_QUOTED_CODES: Final = (
+    ReasonCode.WRITER,
+    ReasonCode.WRITER_DOWN,
+    ReasonCode.EXCLUSIVE_MOUNT,
+    ReasonCode.SHARED_VOLUMES,
+    ReasonCode.SUBNET_OVERLAP,
+)
 """Reason codes whose messages name an owner and may be quoted inside other messages."""
 
 
@@ -83,15 +89,18 @@ def _mask_matches(text: str, scope: Scope, *fallback: re.Pattern[str]) -> str:
         return match[0].removesuffix(match["names"]) + ", ".join(names)
 
     for code in _QUOTED_CODES if text else ():
-        text = _mask_owner(text, code.sentence, masked)
+        for argument in NAME_ARGUMENTS:
+            text = _mask_owner(text, code.sentence, argument, masked)
     for pattern in fallback:
         text = pattern.sub(masked, text)
     return text
 
 
-def _mask_owner(text: str, sentence: str, masked: Callable[[re.Match[str]], str]) -> str:
+def _mask_owner(text: str, sentence: str, argument: str, masked: Callable[[re.Match[str]], str]) -> str:
     """Mask the owner's name in a quoted reason, locating it by the surrounding words of the reason's template."""
-    head, _, tail = sentence.partition(f"{{{OWNER_ARGUMENT}}}")
+    head, placeholder, tail = sentence.partition(f"{{{argument}}}")
+    if not placeholder:
+        return text
     before, after = head.rpartition("}")[2], tail.partition("{")[0]
 
     def masked_if_owner(name: re.Match[str]) -> str:

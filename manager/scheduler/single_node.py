@@ -24,6 +24,7 @@ from pyswarm.manager.scheduler.node_info import NodeInfo
 from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes
 from pyswarm.manager.tasks.placement import is_drained, is_lost, satisfies
 from pyswarm.proto.model.objects import Node, Revision, Service, revision_id
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, reservations_of
 from pyswarm.proto.model.states import VolumePolicy
@@ -80,7 +81,7 @@ class VolumeGroup:
         """Return why a member could not run on a node, however empty it is, or ""."""
         if info.node.id not in self._refusals:
             refusals = (
-                f"service {revision.service_name} shares its volumes: {reason}"
+                str(ReasonCode.SHARED_VOLUMES.of(owner=revision.service_name, refusal=reason))
                 for _, revision in self._deployed
                 for reason, admits in _ELIGIBILITY
                 if not admits(info, revision)

@@ -19,6 +19,9 @@ NUMBER_ARGUMENTS: Final = frozenset({"current", "total", "layer"})
 OWNER_ARGUMENT: Final = "owner"
 """The argument that names a service or a volume, possibly of another stack. Users outside that stack do not see it."""
 
+NAME_ARGUMENTS: Final = (OWNER_ARGUMENT, "other_owner")
+"""The arguments that are hidden in a quoted sentence. Only sentences that are never stored as a reason have both."""
+
 
 class ReasonCode(StrEnum):
     """Each code with its sentence. Codes and the names of their arguments are stored, so they never change."""
@@ -42,6 +45,7 @@ class ReasonCode(StrEnum):
         "off for good, run `pyswarm node rm --force {node}`",
     )
     EXCLUSIVE_MOUNT = "exclusive-mount", "exclusive {storage} in use by service {owner}"  # only quoted in refusals
+    SHARED_VOLUMES = "shared-volumes", "service {owner} shares its volumes: {refusal}"  # only quoted in refusals
     STOPPED_FOR_VOLUME = "stopped-for-volume", "held by a volume operation: volume {volume} {activity}"
 
     # What an agent reports about a task
@@ -58,6 +62,10 @@ class ReasonCode(StrEnum):
     NOT_READY = "not-ready", "not ready: {output}"
     UNHEALTHY = "unhealthy", "task: unhealthy container: {output}"
     IMAGE_FALLBACK = "image-fallback", "started; on its image's way here: {remark}"
+    SUBNET_OVERLAP = (  # only quoted, in errors and in a node's network problems
+        "subnet-overlap",
+        "the subnet of network {owner} overlaps that of {other_owner}, which has containers on this node",
+    )
 
     # Updates
     UPDATE_PHASE = "update-phase", "{kind} {phase}"
@@ -106,7 +114,7 @@ WAIT_CODES: Final = frozenset(
 """The reasons that follow the phase in a task's message: `preparing: pulling web:1: 120 of 260 MB`."""
 
 AGENT_CODES: Final = WAIT_CODES.union(
-    (ReasonCode.CHECK_FAILS, ReasonCode.NOT_READY, ReasonCode.UNHEALTHY, ReasonCode.IMAGE_FALLBACK)
+    (ReasonCode.CHECK_FAILS, ReasonCode.NOT_READY, ReasonCode.UNHEALTHY, ReasonCode.IMAGE_FALLBACK, ReasonCode.WRITER)
 )
 
 

@@ -13,6 +13,7 @@ from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import NetworkTrouble
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.worker.network.updates import NetworkUpdate
 from pyswarm.worker.network.views import Views, apply_updates, as_update
 
@@ -86,4 +87,4 @@ def _find_overlap(network: NetworkSettings, others: Iterable[NetworkSettings]) -
 
 
 def _overlap_message(network: NetworkSettings, existing: NetworkSettings) -> str:
-    return f"the subnet of network {network.name} overlaps that of {existing.name}, which has containers on this node"
+    return str(ReasonCode.SUBNET_OVERLAP.of(owner=network.name, other_owner=existing.name))

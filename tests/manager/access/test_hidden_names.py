@@ -7,6 +7,7 @@ import pytest
 from lib.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
 from lib.builders import a_node
 from lib.elevated import port, template
+from lib.volume_world import LOCAL, VolumeWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.access import redaction
@@ -14,16 +15,21 @@ from pyswarm.manager.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.access.scope import Scope
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.hidden_names import mask_names, mask_volume_error
+from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.errors import AlreadyExists, SwarmError
+from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.reasons import OWNER_ARGUMENT, ReasonCode
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import networks_pb2
+from pyswarm.worker.network.subnet_overlap import SubnetOverlaps
+from pyswarm.worker.network.updates import NetworkUpdate, NetworkViewUpdate
+from pyswarm.worker.network.views import Views
 
 SHOP = Rights(UserRole.OPERATOR, Scope(("shop",)))
 WEB = in_stack("shop_web")
@@ -100,7 +106,7 @@ def test_only_an_unscoped_user_sees_the_error_of_a_volume_job(rights: Rights, is
         assert ("blog_data" in mask_volume_error("cannot read blog_data")) == is_visible
 
 
-@pytest.mark.parametrize("sentence", ["", "{storage} is taken: {owner} has it", "{owner} holds {storage}"])
+@pytest.mark.parametrize("sentence", ["", "the volume is taken: {owner} has it", "{owner} holds the volume"])
 @pytest.mark.parametrize(
     "code",
     [code for code in ReasonCode if OWNER_ARGUMENT in code.parameters and code is not ReasonCode.NOT_REMOVED_WITH_DATA],
@@ -108,11 +114,40 @@ def test_only_an_unscoped_user_sees_the_error_of_a_volume_job(rights: Rights, is
 def test_a_quoted_reason_hides_its_owner_in_any_wording(
     code: ReasonCode, sentence: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    args = dict.fromkeys(code.parameters, "x")
+    args = dict.fromkeys(code.parameters, "shop_x")
     monkeypatch.setattr(code, "sentence", sentence or code.sentence)
     for owner, expected in (("blog_db", "(hidden)"), ("shop_db", "shop_db")):
         quoted, masked = (f"2 wait ({code.of(**args | {OWNER_ARGUMENT: name})})" for name in (owner, expected))
         assert SHOP.mask(quoted) == masked
+
+
+@pytest.mark.parametrize(
+    ("cluster_network", "local_network"), [("blog_net", "shop_net"), ("shop_net", "blog_net"), ("blog_a", "blog_b")]
+)
+def test_a_node_reports_overlapping_subnets_without_other_stacks(cluster_network: str, local_network: str) -> None:
+    def update(name: str) -> NetworkUpdate:
+        return NetworkUpdate(networks=(NetworkViewUpdate(name, NetworkSettings(name=name, subnet="10.77.0.0/24")),))
+
+    overlaps, node = SubnetOverlaps(), a_node()
+    overlaps.record_local_update(update(local_network), Views())
+    overlaps.filter_updates([update(cluster_network)], Views())
+    node = replace(node, status=replace(node.status, network_troubles=tuple(overlaps.problems().values())))
+    (problem,), (masked,) = node.status.network_troubles, SHOP.redact(node).status.network_troubles
+    assert "blog" in problem.what
+    assert masked.what == re.sub(r"blog_\w+", "(hidden)", problem.what)
+
+
+def test_a_task_does_not_name_another_stacks_service_that_shares_its_single_node_volume() -> None:
+    world, mount = VolumeWorld(), replace(LOCAL, source="shop_data", single_node=True)
+    for node in list(world.snapshot.nodes()):
+        world.apply([Update(replace(node, description=replace(node.description, features=("single-node-volumes",))))])
+    specs = (mounting(mount, name="shop_web", on="n1"), mounting(mount, name="blog_backup", on="n2"))
+    world.run(*(replace(spec, labels=label_of(spec.name.partition("_")[0])) for spec in specs))
+    (task,) = world.snapshot.tasks_of_service(world.service("shop_web").id)
+    for rights, name in ((SHOP, "(hidden)"), (UNRESTRICTED, "blog_backup")):
+        for answer in (rights.redact(task), explain(world.snapshot, "shop_web", [], rights)):
+            assert f"service {name} shares its volumes" in str(answer)
+            assert ("blog" in str(answer)) == (rights is UNRESTRICTED)
 
 
 def test_why_hides_the_owner_in_the_state_and_the_history_of_a_node() -> None:

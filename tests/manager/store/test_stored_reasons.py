@@ -30,9 +30,10 @@ def stored_report(reason: StateReason, format: int = FORMAT) -> TaskStatus:
     return change.object.status
 
 
-def test_a_reported_reason_is_stored_once_all_managers_can_read_it() -> None:
-    assert stored_report(UNPACKING, format=3).reason is None
-    assert stored_report(UNPACKING).reason == UNPACKING
+@pytest.mark.parametrize("reason", [UNPACKING, ReasonCode.WRITER.of(storage="volume a", owner="b", activity="uses it")])
+def test_a_reported_reason_is_stored_once_all_managers_can_read_it(reason: StateReason) -> None:
+    assert stored_report(reason, format=3).reason is None
+    assert stored_report(reason).reason == reason
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ from msgspec import Struct, field
 
 from pyswarm.common.clock import Clock
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
+from pyswarm.proto.model.reasons import Why
 from pyswarm.worker.agent.interfaces import SecretFilesPort, TaskVolumesPort
 from pyswarm.worker.agent.tasks.container_config import template_values
 from pyswarm.worker.agent.tasks.images import Images
@@ -30,7 +31,7 @@ class TaskContext(Struct, frozen=True):
     node: NodeDescription
     waiting: set[WaitReporter] = field(default_factory=set)
     """The reporters of all tasks that are waiting for something now."""
-    acquire_mounts: Callable[[str, Callable[[], None]], str] = lambda _task_id, _wake: ""
+    acquire_mounts: Callable[[str, Callable[[], None]], Why] = lambda _task_id, _wake: ""
     """`WriterGuard.acquire`: returns why a task may not start its container yet, or ""."""
     affected_service: Callable[[str], str] = lambda _volume: ""
     """`RequiredVolumes.affected_service`: returns the service whose data has vanished with a volume, or ""."""

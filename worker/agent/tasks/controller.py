@@ -304,7 +304,7 @@ class TaskController:
     def _acquire_mounts(self) -> bool:
         """Return whether the task may start to write its volumes; if not, report what it waits for."""
         reason = self._context.acquire_mounts(self.task_id, self._woken.set)
-        if reason and self.status.err != reason:
+        if reason and self.status.err != str(reason):
             self._record_state(self._record.state, self.status.message, reason)
         return not reason
 

@@ -12,6 +12,7 @@ from pyswarm.common.rules.mount_claims import Claim, Writer, blocking_claim, cla
 from pyswarm.common.values.container_name import CONTAINER_LABEL, task_id_of
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.objects import NodeDescription
+from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.spec import Mount, mounts_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -39,7 +40,7 @@ class WriterGuard:
         """The ids of starting tasks and live containers, by the keys of their claims."""
         self._wakers: dict[str, Callable[[], None]] = {}
 
-    def acquire(self, task_id: str, wake: Callable[[], None]) -> str:
+    def acquire(self, task_id: str, wake: Callable[[], None]) -> Why:
         """Let a task start its container and return "", or return why it must wait; `wake` is then called later."""
         waiter = self._tasks.get(task_id)
         if waiter is None or task_id in self._starting or task_id in self._containers:
@@ -115,7 +116,9 @@ def _container_writer(container: pb.Container) -> Writer:
     return Writer(writer_id, service, 0, claims, is_stopping=is_task, is_removed=is_task)
 
 
-def _wait_reason(claim: Claim, holder: Writer) -> str:
+def _wait_reason(claim: Claim, holder: Writer) -> Why:
     storage = f"exclusive {claim.label}" if claim.is_exclusive else claim.label
-    owner = f"task {holder.id} of service {holder.service}" if holder.service else f"container {holder.id[:12]}"
-    return f"waits for {storage}: {owner} {'is still stopping' if holder.is_stopping else 'has it mounted for writing'}"
+    activity = "is still stopping" if holder.is_stopping else "has it mounted for writing"
+    if not holder.service:
+        return f"waits for {storage}: container {holder.id[:12]} {activity}"
+    return ReasonCode.WRITER.of(storage=storage, owner=holder.service, activity=f"({holder.id}) {activity}")

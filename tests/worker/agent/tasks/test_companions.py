@@ -271,7 +271,7 @@ async def test_an_exclusive_volume_is_held_from_the_first_init_container_until_t
         await node.kill_agent()
         await node.start_agent()
         await elapse(0.5)
-        assert node.status("t2").err.endswith("task t1 of service web has it mounted for writing")
+        assert node.status("t2").err.endswith("a task of service web (t1) has it mounted for writing")
         await elapse(20)
         half = len(node.runtime.trace) // 2
         assert node.runtime.trace[:half] == node.runtime.trace[half:]

@@ -52,7 +52,8 @@ async def test_of_two_tasks_assigned_together_one_waits_until_the_other_ends(
         node.agent.assign_all([assigned("t1", mounts=(first,)), assigned("t2", mounts=(second,))])
         await eventually(lambda: any(status.state is TaskState.RUNNING for status in node.agent.statuses().values()))
         running, waiting = sorted(("t1", "t2"), key=lambda id: node.agent.statuses()[id].state, reverse=True)
-        assert (await wait_reason(node, waiting)).endswith(f"task {running} of service web has it mounted for writing")
+        assert (await wait_reason(node, waiting)).endswith(f"service web ({running}) has it mounted for writing")
+        assert node.agent.statuses()[waiting].reason.args["owner"] == "web"
         node.runtime.change(running, pb.STOPPED, exit_code=1)
         await node.until(waiting, TaskState.RUNNING)
         assert node.agent.statuses()[waiting].err == ""
@@ -91,7 +92,7 @@ async def test_a_restarted_agent_still_knows_the_volumes_writer(tmp_path: Path):
         await node.until("t1", TaskState.RUNNING)
     async with running_agent(tmp_path, node.runtime) as restarted:
         restarted.agent.assign(assigned("t2", mounts=(LOCAL,)))
-        assert (await wait_reason(restarted, "t2")).startswith("waits for exclusive volume pg: task t1")
+        assert (await wait_reason(restarted, "t2")).startswith("waits for exclusive volume pg: a task of service")
 
 
 async def test_an_exclusive_mount_waits_for_a_standalone_container(tmp_path: Path):
