@@ -14,7 +14,17 @@ from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.common.values.routes import format_route, route_key
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.routes import Route
-from pyswarm.proto.model.spec import Companion, ContainerSpec, HealthConfig, ServiceSpec
+from pyswarm.proto.model.spec import (
+    Companion,
+    ConfigReference,
+    ContainerSpec,
+    HealthConfig,
+    Mount,
+    SecretReference,
+    ServiceSpec,
+)
+
+_Attachment = Mount | SecretReference | ConfigReference
 
 
 def differences(old: ServiceSpec, new: ServiceSpec) -> tuple[str, ...]:
@@ -48,6 +58,8 @@ def _differences(path: str, old: Any, new: Any) -> Iterator[str]:
         yield from _companions(path, old, new)
     elif path.endswith(".routes"):
         yield from list(_routes(path, old, new)) or [f"{path}: order changed"]
+    elif isinstance(old, tuple) and isinstance(new, tuple) and isinstance((old or new)[0], _Attachment):
+        yield from list(_attachments(path, old, new)) or [f"{path}: order changed"]
     elif isinstance(old, Mapping) and isinstance(new, Mapping):
         yield from _keys(path, old, new, hide_values=False)
     else:
@@ -64,6 +76,33 @@ def _companions(path: str, old: tuple[Companion, ...], new: tuple[Companion, ...
             yield f"{path}: {name} added ({companion.kind.name.lower()}, {companion.container_spec.image})"
     if [name for name in before if name in after] != [name for name in after if name in before]:
         yield f"{path}: {', '.join(before)} -> {', '.join(after)}"
+
+
+def _attachments(path: str, old: tuple[_Attachment, ...], new: tuple[_Attachment, ...]) -> Iterator[str]:
+    """Compare mounts, secrets or configs by where they appear in the container."""
+    before, after = ({_target(item): item for item in items} for items in (old, new))
+    yield from (f"{path}: {key} removed ({_source(item)})" for key, item in before.items() if key not in after)
+    for key, item in after.items():
+        if key not in before:
+            yield f"{path}: {key} added ({_source(item)})"
+            continue
+        is_replaced = _source(before[key]) != _source(item)
+        for line in _differences("", before[key], item):
+            field, _, change = line.partition(": ")
+            if not (is_replaced and field in ("secret_id", "config_id")):
+                yield f"{path}: {key} changed: {field} {change}"
+
+
+def _target(item: _Attachment) -> str:
+    if isinstance(item, Mount):
+        return item.target
+    return item.variable if isinstance(item, SecretReference) and item.variable else item.path
+
+
+def _source(item: _Attachment) -> str:
+    if isinstance(item, Mount):
+        return f"{_format_value(item.type)} {item.source}".rstrip() + (", read-only" if item.read_only else "")
+    return item.secret_name if isinstance(item, SecretReference) else item.config_name
 
 
 def _routes(path: str, old: tuple[Route, ...], new: tuple[Route, ...]) -> Iterator[str]:
