@@ -37,7 +37,8 @@ _NOTES: Final = {
     "secrets": "A secret's content is never shown. Backup targets and rollbacks can also need a secret.",
     "configs": "A rollback can also need a config that no service uses now.",
     "networks": "Built-in networks and those of a single node are not listed.",
-    "images": "The images of services, and those stored with `image push --cluster`.",
+    "images": "The images of services, and those stored by `up` or `image push --cluster`. A rollback can also need "
+    "an image that no service uses now.",
 }
 _CONTENT_BYTES_MAX: Final = 64 * 1024
 

@@ -75,7 +75,9 @@ def content(view: ClusterView, request: Request) -> Content:
         "tabs": ui.tabs(request, "managed", _TABS),
         "list": ui.card(None, ui.loaded(result, "the volumes", lambda overview: _volumes(view, request, overview))),
         "targets": ui.card("Backup targets", target_table) if targets else None,
-        "footnote": h.p(".footnote")["Cluster volumes, and local volumes that have been backed up or moved."],
+        "footnote": h.p(".footnote")[
+            "Cluster volumes, and local volumes that have been backed up or moved. The others are under Local."
+        ],
     }
     return Content("Volumes", sections)
 
@@ -112,7 +114,8 @@ def _local_volumes(request: Request, volumes: NodeVolumes) -> h.Node:
         )
         for row in volumes.rows
     )
-    return [failures, ui.listing(request, "local volumes", _LOCAL_COLUMNS, entries)]
+    noun = "local volumes on the other nodes" if failures else "local volumes"
+    return [failures, ui.listing(request, noun, _LOCAL_COLUMNS, entries)]
 
 
 def _volumes(view: ClusterView, request: Request, overview: BackupOverview) -> h.Node:

@@ -172,6 +172,11 @@ def test_long_lists_of_volumes_and_of_missing_nodes_are_cut() -> None:
     assert "No local volumes" in show(replace(BROKEN, node_volumes=NodeVolumes()), "/volumes?tab=local").text
 
 
+def test_a_node_that_is_down_may_have_local_volumes() -> None:
+    cluster = replace(BROKEN, node_volumes=NodeVolumes((), BROKEN.node_volumes.failures))
+    assert "No local volumes on the other nodes" in show(cluster, "/volumes?tab=local").text
+
+
 def test_a_viewer_is_told_why_a_config_has_no_content() -> None:
     text = show(replace(BROKEN, view=replace(BROKEN.view, viewer=Viewer("bob", UserRole.VIEWER))), "/configs/c1").text
     assert ("Only operators and admins" in text, "port 80" in text) == (True, False)
