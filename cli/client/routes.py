@@ -49,7 +49,7 @@ class RoutesClient:
 
     async def _list(self) -> RouteOverview:
         response = await self._stub.ListRoutes(pb.ListRoutesRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return RouteOverview(tuple(map(_report, response.routes)), response.proxy_problem)
+        return RouteOverview(tuple(map(_report, response.routes)), response.proxy_problem, response.reload_seconds)
 
 
 def _proxy_info(info: pb.ProxyInfo) -> ProxyInfo:
@@ -59,4 +59,6 @@ def _proxy_info(info: pb.ProxyInfo) -> ProxyInfo:
 def _report(status: pb.RouteStatus) -> RouteReport:
     certificate = from_message(status.certificate, CertificateStatus) if status.HasField("certificate") else None
     route = from_message(status.route, Route)
-    return RouteReport(route, status.service_id, status.service_name, certificate, status.port_problem)
+    return RouteReport(
+        route, status.service_id, status.service_name, certificate, status.port_problem, status.is_pending
+    )

@@ -60,23 +60,26 @@ class RoutesServicer:
 def _route_list(snapshot: Snapshot, rights: Rights, now: float) -> pb.ListRoutesResponse:
     from pyswarm.manager.routes.certificates.sources import with_shared_certificates
     from pyswarm.manager.routes.certificates.status import certificate_status
-    from pyswarm.manager.routes.status import proxy_problem
+    from pyswarm.manager.routes.status import pending_routes, proxy_problem, reload_seconds
 
     routes = with_shared_certificates(snapshot, [r for r in all_routes(snapshot) if rights.can_see(r.service)])
     with rights.masking_errors():
         response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot)) if routes else "")
+    response.reload_seconds = reload_seconds(snapshot, now=now) if routes else 0.0
+    statuses = [(item, certificate_status(snapshot, item.route, now=now)) for item in routes]
+    pending = pending_routes(snapshot, statuses)
     problems: dict[tuple[str, int], str] = {}
-    for route, service in routes:
+    for (route, service), status in statuses:
         if (key := (service.id, route.target_port)) not in problems:
             problem = port_problem(service, snapshot.tasks_of_service(service.id), only_port=route.target_port)
             problems[key] = problem.text if problem else ""
-        status = certificate_status(snapshot, route, now=now)
         response.routes.add(
             route=to_message(route, types_pb2.Route),
             service_id=service.id,
             service_name=service.spec.name,
             certificate=None if status is None else to_message(status, pb.CertificateStatus),
             port_problem=problems[key],
+            is_pending=route in pending,
         )
     return response
 

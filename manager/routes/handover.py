@@ -40,7 +40,7 @@ class _ReadyTasks(NamedTuple):
 
 def pending_handovers(snapshot: Snapshot, routes: Sequence[ServiceRoute] | None = None) -> dict[Route, Handover]:
     """Return the routes that wait for their service. `routes` is the result of `all_routes`, if already known."""
-    maps = parse_route_maps(_proxy_files(snapshot))
+    maps = parse_route_maps(proxy_files(snapshot))
     by_address = {address: svc for svc in attached_services(snapshot) if (address := backend_address(svc))}
     ready_tasks = cache(partial(_ready_tasks, snapshot))
     serves_port = cache(partial(_serves_port, snapshot))
@@ -60,7 +60,7 @@ def pending_handovers(snapshot: Snapshot, routes: Sequence[ServiceRoute] | None 
 
 def plain_http_backends(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> list[Backend]:
     """Return the backends of former HTTP routes that must not redirect yet, since the proxy lacks their certificate."""
-    files = _proxy_files(snapshot)
+    files = proxy_files(snapshot)
     maps, certificates = parse_route_maps(files), parse_certificate_list(files)
     backends = []
     for route, service in routes:
@@ -92,10 +92,11 @@ def served_certificates(snapshot: Snapshot) -> dict[str, str]:
     proxy = proxy_service(snapshot)
     containers = () if proxy is None else containers_of(proxy.spec.task_template)
     ids = {ref.path: ref.secret_id for container in containers for ref in container.secrets}
-    return {host: ids[path] for host, path in parse_certificate_list(_proxy_files(snapshot)).items() if path in ids}
+    return {host: ids[path] for host, path in parse_certificate_list(proxy_files(snapshot)).items() if path in ids}
 
 
-def _proxy_files(snapshot: Snapshot) -> dict[str, bytes]:
+def proxy_files(snapshot: Snapshot) -> dict[str, bytes]:
+    """Return the files that the proxy's service has now, by name."""
     proxy = proxy_service(snapshot)
     configs = () if proxy is None else map(snapshot.config, payload_ids_of(proxy.spec.task_template))
     return {config.spec.labels[PROXY_LABEL]: config.spec.data for config in configs if config is not None}

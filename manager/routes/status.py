@@ -1,5 +1,6 @@
 """What `route ls` and `why` say about the proxy and about a service's routes (pure)."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,15 +11,20 @@ from pyswarm.manager.explain.restarts import utc_time
 from pyswarm.manager.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.routes.certificates.status import certificate_status
 from pyswarm.manager.routes.checks import check_proxy_can_run
-from pyswarm.manager.routes.handover import pending_handovers
+from pyswarm.manager.routes.handover import pending_handovers, proxy_files
+from pyswarm.manager.routes.haproxy.config import current_target, parse_certificate_list, parse_route_maps
+from pyswarm.manager.routes.network import backend_address
 from pyswarm.manager.routes.ownership import proxy_service
-from pyswarm.manager.routes.table import all_routes, has_routes
+from pyswarm.manager.routes.table import ServiceRoute, all_routes, has_routes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists
-from pyswarm.proto.model.routes import PROXY_NAME, CertificateStatus
+from pyswarm.proto.model.routes import PROXY_NAME, CertificateStatus, Route
 from pyswarm.proto.model.states import UpdateState
 
 EXPLAINED_ROUTES_MAX: Final = 10
+
+_RELOAD_SECONDS: Final = 3.0
+"""The proxy's container takes up to 2 s to notice new files (haproxy/container.py), and does not report the reload."""
 
 _REMEDY: Final = f"See `pyswarm why {PROXY_NAME}`; `pyswarm proxy update` changes its image and constraints."
 
@@ -42,6 +48,33 @@ def proxy_problem(snapshot: Snapshot) -> str:
         return "the proxy is starting"
     cause = max(failing, key=lambda task: task.created_at).status.err
     return f"no task of the proxy is running: {cause}\n{_REMEDY}"
+
+
+def pending_routes(snapshot: Snapshot, routes: Sequence[tuple[ServiceRoute, CertificateStatus | None]]) -> set[Route]:
+    """Return the routes that no running proxy has in its files. A certificate that is not at hand does not count.
+
+    That is one which has failed, or which a public CA has yet to issue.
+    """
+    proxy = proxy_service(snapshot)
+    files = proxy_files(snapshot) if proxy is not None and snapshot.running_of_service(proxy.id) else {}
+    maps, certified_hosts = parse_route_maps(files), parse_certificate_list(files)
+    pending = set()
+    for (route, service), status in routes:
+        is_at_hand = status is not None and not status.error and (status.source != "acme" or status.expires_at > 0)
+        lacks_certificate = is_at_hand and route.host != "" and route.host not in certified_hosts
+        if lacks_certificate or current_target(maps, route) != (backend_address(service), route.target_port):
+            pending.add(route)
+    return pending
+
+
+def reload_seconds(snapshot: Snapshot, *, now: float) -> float:
+    """Return how much longer the proxy's tasks may take to load its newest files."""
+    proxy = proxy_service(snapshot)
+    if proxy is None:
+        return 0.0
+    # A task that has just started may have done so with older files.
+    changed_at = max([proxy.updated_at, *(task.status.running_at for task in snapshot.tasks_of_service(proxy.id))])
+    return max(0.0, _RELOAD_SECONDS - max(0.0, now - changed_at))
 
 
 def with_route_facts(snapshot: Snapshot, explanation: Explanation, *, now: float) -> Explanation:

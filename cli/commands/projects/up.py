@@ -4,7 +4,7 @@ import json
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext, redirect_stdout
-from typing import Any
+from typing import Any, Final
 
 import click
 from msgspec import Struct
@@ -39,7 +39,10 @@ from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
 from pyswarm.cli.view.services.project_plan import summary_json, summary_text
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.human import size
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
+
+_ROUTE_WAIT_SECONDS: Final = 60.0
+"""The first route of a cluster also waits for the pull of the proxy's image."""
 
 
 class _Questions(Struct, frozen=True):
@@ -165,7 +168,7 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
             return _Questions(summary, plan.uploads, writes)
         if not summary.has_changes and all(deployed.states[service.name].is_settled for service in summary.services):
             await drop_used_seeds(client, plan.deploy, plan.data_volumes)  # if an earlier `up` did not wait
-            return _Result(summary, "unchanged", await _echo_addresses(settings, client, plan, deployed))
+            return await _finish(settings, client, plan, deployed, options, status="unchanged")
 
         from pyswarm.cli.commands.projects.rollout import Rollout
 
@@ -174,10 +177,9 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
             return _Questions(summary, uploads=(), writes=())
         if outcome.error is not None:
             return _Result(summary, outcome.status, (), outcome.error, outcome.failed_service)
-        click.echo(f"Stack {summary.stack} is up." if options.wait else f"Stack {summary.stack} is being deployed.")
         before, deployed = deployed, await read_stack(client, summary.stack)
         echo_warnings(describe_discarded(before.tasks, deployed.tasks))
-        return _Result(summary, outcome.status, await _echo_addresses(settings, client, plan, deployed, options.wait))
+        return await _finish(settings, client, plan, deployed, options, status=outcome.status)
 
 
 def _confirm_uploads(uploads: Sequence[Upload]) -> bool:
@@ -197,10 +199,16 @@ def _describe_uploads(uploads: Sequence[Upload]) -> str:
     return "\n".join(("local data would be uploaded to the cluster:", *lines))
 
 
-async def _echo_addresses(
-    settings: Settings, client: ControlClient, plan: ProjectPlan, deployed: DeployedStack, waits: bool = True
-) -> list[Endpoint]:
-    """Print and return the URLs of the deployed services' ports and routes."""
+async def _finish(
+    settings: Settings,
+    client: ControlClient,
+    plan: ProjectPlan,
+    deployed: DeployedStack,
+    options: UpOptions,
+    *,
+    status: str,
+) -> _Result:
+    """Wait until the proxy serves the deployed services' routes, and print the URLs of their ports and routes."""
     names = {spec.name for spec in plan.specs}
     services = [row.service for row in deployed.rows if row.spec.name in names]
     has_ports = any(service.ports for service in services)
@@ -210,13 +218,22 @@ async def _echo_addresses(
         for service in services
         for route in service.spec.endpoint_spec.routes
     ]
-    for endpoint in endpoints if waits else (*endpoints, *routes):
-        click.echo(escape_line(str(endpoint)))
-    if routes and waits:
-        from pyswarm.cli.commands.routes.deployed import echo_routes
+    overview = None
+    if routes and options.wait:
+        from pyswarm.cli.commands.routes.deployed import echo_overview, wait_until_served
 
-        await echo_routes(client, {route.service for route in routes}, quiet=False)
-    return [*endpoints, *routes]
+        timeout_seconds = options.wait_seconds or _ROUTE_WAIT_SECONDS
+        try:
+            overview = await wait_until_served(client, names, timeout_seconds=timeout_seconds, quiet=options.quiet)
+        except FailedPrecondition as error:
+            return _Result(plan.summary, "failed", error=error)
+    if status != "unchanged":
+        click.echo(f"Stack {plan.summary.stack} is {'up' if options.wait else 'being deployed'}.")
+    for endpoint in (*endpoints, *routes) if overview is None else endpoints:
+        click.echo(escape_line(str(endpoint)))
+    if overview is not None:
+        echo_overview(overview, quiet=False)
+    return _Result(plan.summary, status, [*endpoints, *routes])
 
 
 async def _cluster_host(settings: Settings, client: ControlClient) -> str:

@@ -1,6 +1,7 @@
 """After a deploy, print the URLs of its routes and the state of their certificates.
 
 The services are deployed by then, so a missing certificate or a failed call is a warning and not an error.
+Only `up` fails if the proxy does not serve a route, since its success means that the project works.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.routes import (
     RouteOverview,
     certificate_problems,
@@ -21,7 +23,7 @@ from pyswarm.cli.view.services.routes import (
     remedy_lines,
 )
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.routes import DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_TERMS
 
 WAIT_SECONDS: Final = 20.0
@@ -46,6 +48,36 @@ async def echo_routes(client: ControlClient, services: Collection[str], *, quiet
     except SwarmError as error:
         echo_warnings([f"failed to read the routes: {error.message}\n`pyswarm route ls` shows them."])
         return
+    echo_overview(overview, quiet=quiet)
+
+
+async def wait_until_served(
+    client: ControlClient, services: Collection[str], *, timeout_seconds: float, quiet: bool
+) -> RouteOverview:
+    """Return these services' routes once the proxy serves them. A public CA's certificate is not waited for.
+
+    Raises FailedPrecondition after the timeout.
+    """
+    routes, deadline = RoutesClient(client.channel), SYSTEM_CLOCK.monotonic() + timeout_seconds
+    overview = _of_services(await routes.routes(), services)
+    if not quiet and (overview.reload_seconds or any(report.is_pending for report in overview.routes)):
+        click.echo("Waiting for the proxy")
+    while pending := [route_url(report.route) for report in overview.routes if report.is_pending]:
+        if SYSTEM_CLOCK.monotonic() >= deadline:
+            cause, _, remedy = overview.proxy_problem.partition("\n")
+            raise FailedPrecondition(
+                f"the proxy does not serve {', '.join(pending)} after {timeout_seconds:g} s: "
+                f"{cause or 'its configuration is not updated yet'}",
+                remedy=f"{remedy}\nThe services stay deployed. Run the command again to wait longer.".lstrip(),
+            )
+        await asyncio.sleep(POLL_SECONDS)
+        overview = _of_services(await routes.routes(), services)
+    await asyncio.sleep(overview.reload_seconds)
+    return overview
+
+
+def echo_overview(overview: RouteOverview, *, quiet: bool) -> None:
+    """Print the routes with their certificates. With `quiet`, print only problems."""
     now = SYSTEM_CLOCK.now()
     for report in certificate_problems(overview.routes, now) if quiet else overview.routes:
         click.echo(deployed_route_line(report, now), err=quiet)

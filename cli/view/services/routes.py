@@ -30,20 +30,28 @@ ROUTE_COLUMNS: Final = (
 
 
 class RouteReport(Struct, frozen=True):
-    """A route and its status. `certificate` is None for plain HTTP. `port_problem` has its remedy on a second line."""
+    """A route and its status. `certificate` is None for plain HTTP. `port_problem` has its remedy on a second line.
+
+    `is_pending` means that no proxy runs, or that its files still lack the route or its issued certificate.
+    """
 
     route: Route
     service_id: str
     service_name: str
     certificate: CertificateStatus | None = None
     port_problem: str = ""
+    is_pending: bool = False
 
 
 class RouteOverview(Struct, frozen=True):
-    """The routes that the caller may see, by host and path. `proxy_problem` says why no proxy serves them."""
+    """The routes that the caller may see, by host and path. `proxy_problem` says why no proxy serves them.
+
+    `reload_seconds` is how much longer the proxy's tasks may take to load its newest files.
+    """
 
     routes: tuple[RouteReport, ...] = ()
     proxy_problem: str = ""
+    reload_seconds: float = 0.0
 
 
 def certificate_state(certificate: CertificateStatus | None, now: float) -> CertificateState:

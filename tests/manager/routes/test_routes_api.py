@@ -12,11 +12,13 @@ from pyswarm.manager.audit.operations import describe_write
 from pyswarm.manager.explain.events import user_events
 from pyswarm.manager.relay.permissions import check_permitted
 from pyswarm.manager.routes.ownership import PROXY_LABEL
+from pyswarm.manager.routes.status import reload_seconds
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.routes import CERTIFICATE_LABEL, PROXY_NAME, HostCertificate
 from pyswarm.proto.model.spec import SecretReference
+from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.users import User
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import relay_pb2
@@ -50,6 +52,27 @@ async def test_not_even_root_edits_mounts_or_imitates_the_proxys_objects() -> No
     ):
         with pytest.raises(PermissionDenied):
             await write
+
+
+async def test_a_route_is_pending_until_a_running_proxy_has_it_and_its_certificate() -> None:
+    async def pending() -> list[str]:
+        return [status.route.host for status in (await api.list_routes()).routes if status.is_pending]
+
+    api = await RouteApi.start()
+    await api.deploy("blog", routed("blog_web", "blog.test", protocol="http"))
+    await api.reconcile()
+    assert await pending() == ["blog.test"]
+    task = Task("proxy", service_id=api.service(PROXY_NAME).id, status=TaskStatus(TaskState.RUNNING))
+    await api.writer.write((Create(replace(task, desired_state=TaskState.RUNNING)),))
+    assert await pending() == []
+
+    await api.deploy("shop", routed("shop_web", "local.test", "public.example.com"))
+    assert await pending() == ["local.test", "public.example.com"]
+    await api.reconcile()
+    assert await pending() == ["local.test"]  # nothing signs its certificate here
+
+    updated_at = api.service(PROXY_NAME).updated_at
+    assert [reload_seconds(api.store.view, now=updated_at + age) for age in (-100, 1, 100)] == [3, 2, 0]
 
 
 async def test_the_proxy_can_be_restarted() -> None:
