@@ -47,6 +47,10 @@ from pyswarm.proto.model.states import Availability, Concurrency, UpdateOrder, V
 
 _RISK = "which corrupts data that is made for one writer, such as a database's"
 _ADD_EXCLUSIVE = "add `exclusive` to the mount (`x-exclusive: true` in a stack file)"
+_START_EMPTY = (
+    "To start it without the data, set `deploy.volume_policy: empty` in its Compose or stack file "
+    "(for `service create` and `service update`, `--volume-policy empty`)."
+)
 
 _WRITERS_MAX = 50
 """The most services compared for one volume, which bounds the cost if thousands share it."""
@@ -145,8 +149,11 @@ class _Writers:
             for key in dict.fromkeys(claim.key for claim in _claims(spec)):
                 self._planned[key].append(spec)
         self._cache: dict[str, list[tuple[str, Claim]]] = {}
+        self._reported: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+        """By storage and consequence, the services that a warning has covered."""
 
     def warnings(self, spec: ServiceSpec) -> Iterator[str]:
+        """Services that write the same storage with the same consequence get one warning, for the first of them."""
         warned: set[str] = set()
         for claim in _claims(spec):
             if claim.label in warned or {".Task.ID", ".Task.Name", ".Service.ID"} & fields_used(claim.key):
@@ -160,20 +167,25 @@ class _Writers:
                 continue
             warned.add(claim.label)
             names = {name for name, _ in others}
-            prefix = f"service {spec.name}: {claim.label} is also written by service {name_list(names)}"
             where = "" if claim.scope is Scope.CLUSTER else " on one node"
             if claim == cluster_claim(claim.key.removeprefix("volume ")):
-                yield f"{prefix}. One task at a time uses it, so a job waits for as long as the other task runs."
+                consequence = ". One task at a time uses it, so a job waits for as long as the other task runs."
             elif claim.is_exclusive or any(other.is_exclusive for _, other in others):
-                yield (
-                    f"{prefix}, and is exclusive: a task waits for as long as another one writes it{where}. "
+                consequence = (
+                    f", and is exclusive: a task waits for as long as another one writes it{where}. "
                     "Mount it read-only in the service that only reads it."
                 )
             elif claim.label not in _shared_on_purpose(spec):
-                yield (
-                    f"{prefix}. Their tasks{where} write it at the same time, {_RISK}. "
+                consequence = (
+                    f". Their tasks{where} write it at the same time, {_RISK}. "
                     f"Mount it read-only in the service that only reads it, or {_ADD_EXCLUSIVE}."
                 )
+            else:
+                continue
+            reported = self._reported[claim.key, consequence]
+            if reported.isdisjoint((spec.name, *names)):
+                yield f"service {spec.name}: {claim.label} is also written by service {name_list(names)}{consequence}"
+            reported.update((spec.name, *names))
 
     def _writers_of(self, key: str) -> list[tuple[str, Claim]]:
         if key not in self._cache:
@@ -228,7 +240,7 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
             or ([volume_node.volume] if is_single_node else volumes_of(spec.task_template))
         )
         outcome = "start elsewhere with an empty volume" if _may_start_empty(spec) else "wait for that node"
-        hint = "" if _may_start_empty(spec) else " With --volume-policy empty it starts without the data."
+        hint = "" if _may_start_empty(spec) else f" {_START_EMPTY}"
         yield (
             f"{service}: the data of volume {volumes} is on node {volume_node.name or volume_node.node_id}, which "
             f"{state}. Its task will {outcome}. {remedy}{hint}"

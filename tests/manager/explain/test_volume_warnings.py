@@ -70,12 +70,27 @@ def test_other_writers_are_named_whether_they_exist_or_are_deployed_too():
     world, backup = VolumeWorld(), mounting(LOCAL, name="backup", job=ReplicatedJob())
     assert [warning.partition(".")[0] for warning in world.warnings(mounting(LOCAL), backup)] == [
         "service db: volume pg is also written by service backup",
-        "service backup: volume pg is also written by service db",
     ]
     world.run(mounting(exclusive(LOCAL)))
     (warning,) = world.warnings(backup)
     assert "also written by service db, and is exclusive: a task waits" in warning
     assert world.warnings(mounting(read_only(LOCAL)), backup) == []
+
+
+def test_many_writers_of_a_volume_get_one_warning_for_each_volume():
+    specs = [mounting(replace(LOCAL, source=f"v{number % 2}"), name=f"web{number}") for number in range(120)]
+    first, second = VolumeWorld().warnings(*specs)
+    assert first.startswith("service web0: volume v0 is also written by service web10 and ")
+    assert second.startswith("service web1: volume v1 ")
+
+
+def test_the_advice_to_start_without_the_data_also_suits_a_compose_file():
+    world = VolumeWorld()
+    world.run(mounting(LOCAL, on="n1"))
+    world.remove("db")
+    world.remove_node("n1")
+    (warning,) = world.warnings(mounting(LOCAL, name="backup", job=ReplicatedJob()))
+    assert "set `deploy.volume_policy: empty` in its Compose or stack file" in warning
 
 
 def test_making_a_mount_exclusive_on_an_older_agent_is_warned_of():
