@@ -99,12 +99,13 @@ async def list_cluster_images(client: ControlClient, name: str = "") -> Sequence
     return tuple((await stub.ListClusterImages(request, timeout=CALL_TIMEOUT_SECONDS)).images)
 
 
-async def remove_stack_images(client: ControlClient, stack: str) -> list[str]:
-    """Remove a stack's images that no service runs any more, and return their names."""
+async def remove_stack_images(
+    client: ControlClient, stack: str, *, only: Callable[[str], bool] | None = None
+) -> list[str]:
+    """Remove a stack's images that no service runs any more, and return their names. `only` selects them by name."""
     removed = []
-    for name in sorted(
-        {image.reference.partition("@")[0] for image in await list_cluster_images(client) if image.stack == stack}
-    ):
+    names = {image.reference.partition("@")[0] for image in await list_cluster_images(client) if image.stack == stack}
+    for name in sorted(filter(only, names)):
         try:
             request = layers_pb2.RemoveClusterImageRequest(name=name)
             await _images_stub(client).RemoveClusterImage(request, timeout=CALL_TIMEOUT_SECONDS)

@@ -1,6 +1,7 @@
 """`pyswarm down`: remove a Compose project's services and networks, and on request its data and images."""
 
 from collections.abc import Sequence
+from functools import partial
 
 import click
 from msgspec import Struct
@@ -126,10 +127,13 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
         await _remove_services(client, stack, removed, is_all=not remaining)
         for row in remaining:
             click.echo(f"Service {row.spec.name} is kept: its profile is not active")
-        if removal.images:
+        if removal.images or removal.volumes:
             from pyswarm.cli.client.remote_build import remove_stack_images
+            from pyswarm.cli.projects.mounts.file_images import is_seed_image
 
-            for image in await remove_stack_images(client, stack):
+            # An `up` that has failed or did not wait leaves seed images, which hold the uploaded data.
+            only = None if removal.images else partial(is_seed_image, stack)
+            for image in await remove_stack_images(client, stack, only=only):
                 click.echo(f"Removing image {image}")
         if removal.volumes:
             await _remove_volumes(client, stack, volumes, declared_names(project) if project else set())

@@ -47,7 +47,8 @@ class Source(Struct, frozen=True, kw_only=True):
     """`path` is as `ProjectPaths.normalize` returns it, and `location` is the real path.
 
     `expected_data` are directories that do not exist in it, but that its own `.gitignore` foresees. `digest` covers the
-    files that the project's author maintains, and is "" if there are none.
+    files that the project's author maintains, and is "" if there are none. If the source is missing,
+    `similar_path` may name a directory that was meant instead.
     """
 
     path: str
@@ -57,6 +58,7 @@ class Source(Struct, frozen=True, kw_only=True):
     entries: tuple[Entry, ...] = ()
     expected_data: tuple[str, ...] = ()
     digest: str = ""
+    similar_path: str = ""
 
     @property
     def content(self) -> list[Entry]:

@@ -180,6 +180,12 @@ def file_name_in(volume: DataVolume) -> str:
     return re.sub(r"[^A-Za-z0-9_.-]", "_", names.name_of(volume.path))
 
 
+def is_seed_image(stack: str, name: str) -> bool:
+    """Whether `seed_of` made an image's name, which may have a tag."""
+    checksum = name.removesuffix(":latest").rpartition("-")[2]
+    return name.startswith(f"{stack}_seed-") and re.fullmatch(r"[0-9a-f]{10}", checksum) is not None
+
+
 def seed_of(
     stack: str, volume: DataVolume, layout: Layout, sources: Sources, at: FilePosition, *, start_empty: bool
 ) -> Seed | None:

@@ -15,7 +15,7 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, SINGLE_NODE_KEY
 from pyswarm.cli.projects.builds import ImageBuild
 from pyswarm.cli.projects.mounts import file_names as names
-from pyswarm.cli.projects.mounts.contents import Sources
+from pyswarm.cli.projects.mounts.contents import FileType, Sources
 from pyswarm.cli.projects.mounts.declarations import OVERRIDE_KEY, DeclaredMount, Syntax, read_declarations
 from pyswarm.cli.projects.mounts.file_images import ShippedImage, file_name_in, images_for, seed_of, shipment_of
 from pyswarm.cli.projects.mounts.layout import DataVolume, lay_out, location_of, override_remedy
@@ -142,6 +142,11 @@ class _Rewriter:
         if mount.path.startswith("~") and shipment.source.content:
             predicate = "is uploaded from your home directory to the cluster"
             self._warnings.add(mount.node.location, mount.path, predicate)
+        if shipment.source.type is FileType.MISSING:
+            similar = shipment.source.similar_path
+            remedy = f"Did you mean {display_path(similar)}?" if similar else "Create it, or correct the path."
+            predicate = f"does not exist, so an empty directory is mounted. {remedy}"
+            self._warnings.add(mount.node.location, display_path(mount.path), predicate)
         self._add_row(mount, MountKind.FILES, reason, image.build.name)
         entries: dict[str, _Value] = {"type": "image", "source": image.build.name, "image": {"subpath": image.subpath}}
         return _mount_node(mount, {**entries, WRITABLE_KEY: not mount.read_only})

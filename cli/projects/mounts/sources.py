@@ -4,6 +4,7 @@ import hashlib
 import os
 import stat
 from collections.abc import Iterator
+from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -52,7 +53,9 @@ def _inspect(path: str, location: Path, git: GitStatus) -> Source:
         entry = Entry(path="", type=FileType.DIRECTORY, unreadable=str(real))
         return Source(path=path, location=real, type=FileType.DIRECTORY, entries=(entry,))
     except OSError:
-        return Source(path=path, location=real, type=FileType.LINK if os.path.islink(location) else FileType.MISSING)
+        if os.path.islink(location):
+            return Source(path=path, location=real, type=FileType.LINK)
+        return Source(path=path, location=real, type=FileType.MISSING, similar_path=_similar_path(path, location))
     file_type, tracked = _type_of(status), git.tracked_paths(real)
     ignore = git.ignore_state(real, is_directory=file_type is FileType.DIRECTORY)
     is_ignored = ignore.is_ignored and real.as_posix() not in tracked
@@ -66,6 +69,19 @@ def _inspect(path: str, location: Path, git: GitStatus) -> Source:
         is_database = entry.is_database or _read(real, len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
         source = replace(source, entries=(replace(entry, is_database=is_database),))
     return replace(source, digest=_digest(source))
+
+
+def _similar_path(path: str, location: Path) -> str:
+    """Return a missing path with its first missing name replaced by the closest existing one, or ""."""
+    parts = path.split("/")
+    for index, parent in zip(reversed(range(len(parts))), location.parents, strict=False):
+        if (children := _list_directory(str(parent))) is not None:
+            directories = {name.lower(): name for name, _ in children if os.path.isdir(parent / name)}
+            for match in get_close_matches(parts[index].lower(), directories):
+                if os.path.isdir(parent.joinpath(directories[match], *parts[index + 1 :])):
+                    return "/".join((*parts[:index], directories[match], *parts[index + 1 :]))
+            break
+    return ""
 
 
 def _expected_data(directory: Path) -> tuple[str, ...]:

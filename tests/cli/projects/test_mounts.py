@@ -415,3 +415,26 @@ def test_every_mount_of_a_volume_gets_the_seed_that_one_of_them_names(folder: Fo
     specs = translate_project(project, DeployedMounts()).stack.services
     seeds = {(mount.source, mount.seed_image) for spec in specs for mount in mounts_of(spec.task_template)}
     assert seeds == {("shop_data", "registry.test/seed"), ("shop_other", "")}
+
+
+@pytest.mark.parametrize(
+    ("source", "remedy"),
+    [
+        ("./statc", "Did you mean ./static?"),
+        ("./Static/css", "Did you mean ./static/css?"),
+        ("./static/ccs", "Did you mean ./static/css?"),
+        ("./plugins", "Create it, or correct the path."),
+    ],
+)
+def test_a_missing_read_only_directory_gets_a_warning_with_the_closest_name(folder: Folder, source: str, remedy: str):
+    folder.write({"static/css/main.css": "a", "empty/": ""})
+    (warning,) = folder.plan(web=[f"{source}:/www:ro", "./empty:/empty:ro"]).plan.project.warnings
+    assert warning.endswith(f"{source} does not exist, so an empty directory is mounted. {remedy}")
+
+
+def test_seed_images_are_told_from_the_other_images_by_name(folder: Folder):
+    folder.write({"data/rows": "a", "seed/index.html": "b"})
+    planned = folder.plan(web=["./data:/data", "./seed:/www:ro"])
+    assert file_images.is_seed_image("shop", f"{planned.build('web:/data').name}:latest")
+    assert not file_images.is_seed_image("shop", f"{planned.build('web:/www').name}:latest")
+    assert not file_images.is_seed_image("shop", "shop_seed-db:latest")

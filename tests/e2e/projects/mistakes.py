@@ -58,3 +58,15 @@ def test_an_image_that_only_this_node_has_gets_its_volumes_without_a_warning(
     manager.run("pyswarm", "build", "-t", image, str(developer.folder))
     assert "Warning" not in manager.run("pyswarm", "up", "-f", str(developer.folder / "compose.yaml")).stderr
     assert '"/state"' in developer.ok("service", "inspect", f"{developer.name}_web")
+
+
+def test_down_with_volumes_removes_the_data_that_a_failed_first_up_has_uploaded(developer: Developer) -> None:
+    service = f"{{image: '{BUSYBOX}', command: ['false'], restart: 'no', volumes: [./data:/data, ./site:/www:ro]}}"
+    developer.write({"compose.yaml": f"services:\n  web: {service}\n", "data/rows": "private\n", "site/page": "x"})
+    developer.fails("up", "--upload-data")
+    developer.ok("down")
+    assert f"{developer.name}_seed-" in developer.ok("image", "ls", "--cluster")
+    developer.ok("down", "--volumes")
+    images = developer.ok("image", "ls", "--cluster")
+    assert f"{developer.name}_seed-" not in images
+    assert f"{developer.name}_files-" in images
