@@ -15,7 +15,7 @@ STOP_TIMEOUT_SECONDS: Final = 120.0
 """How long a removal waits, for all volumes together, until the tasks that used them are gone."""
 
 _POLL_SECONDS: Final = 0.5
-_OLDER_MANAGER: Final = "a manager runs an older version, which cannot list or remove the volumes of a stack"
+_OLDER_MANAGER: Final = "`pyswarm up` and `pyswarm down` need all managers upgraded, but one runs an older version"
 
 
 class StackVolume(NamedTuple):

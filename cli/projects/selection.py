@@ -1,6 +1,6 @@
 """Decide which services one `up` deploys, and in which order (pure)."""
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.common.values.object_name import stack_service_name
@@ -9,20 +9,21 @@ from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import StartCondition
 
 
-def named_services(stack: str, specs: Sequence[ServiceSpec], keys: Sequence[str]) -> frozenset[str]:
-    """Return the full names of the services that the user named; all if none. A sidecar stands for its service.
+def named_services(
+    stack: str, specs: Sequence[ServiceSpec], keys: Sequence[str], *, owners: Mapping[str, str]
+) -> frozenset[str]:
+    """Return the services that have these keys in the file, or all without keys. Raises NotFound.
 
-    Raises NotFound.
+    `owners` maps the key of a service that has joined another's network to the key of the combined service.
     """
-    owners = {companion.name: spec.name for spec in specs for companion in spec.task_template.companions}
     names = frozenset(spec.name for spec in specs)
     selected = set()
     for key in keys:
-        name = stack_service_name(stack, key)
-        if name not in names and key not in owners:
+        name = stack_service_name(stack, owners.get(key, key))
+        if name not in names:
             guess = did_you_mean(key, [other.removeprefix(f"{stack}_") for other in names])
             raise NotFound(f"no such service: {key}", remedy=guess or "Check its name, and its profile if it has one.")
-        selected.add(name if name in names else owners[key])
+        selected.add(name)
     return frozenset(selected) or names
 
 

@@ -47,11 +47,12 @@ class BuildSummary(Struct, frozen=True):
 
 
 class MountSummary(Struct, frozen=True):
-    """`nodes` have the volume's data, or are expected to get it if `is_new`."""
+    """`nodes` have the volume's data, or are expected to get it if `is_estimate`."""
 
     row: MountRow
     nodes: tuple[str, ...] = ()
     is_new: bool = False
+    is_estimate: bool = False
 
 
 class Summary(Struct, frozen=True):
@@ -115,7 +116,7 @@ def summarize_mounts(
             yield MountSummary(row, tuple(nodes))
         else:
             is_new = row.name in expected and row.name.startswith(f"{stack}_")
-            yield MountSummary(row, tuple(expected.get(row.name, ())), is_new=is_new)
+            yield MountSummary(row, tuple(expected.get(row.name, ())), is_new=is_new, is_estimate=row.name in expected)
 
 
 def _reasons(

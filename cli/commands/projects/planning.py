@@ -109,8 +109,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     request = StackRequest(name, translation.stack, secrets, configs, "replace", is_from_manifests=False)
     stack = await with_free_ports(client, project, await adapt_to_cluster(client, request, deployed.rows))
 
-    owners = running_services(translation.mounts.project)
-    named = named_services(name, stack.services, [owners.get(key, key) for key in options.services])
+    named = named_services(name, stack.services, options.services, owners=running_services(translation.mounts.project))
     selected = named if options.no_deps else with_dependencies(stack.services, named)
     specs = [with_project_label(spec, project.default_name) for spec in stack.services if spec.name in selected]
     request = _with_used_payloads(request, specs)

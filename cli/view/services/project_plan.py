@@ -52,7 +52,7 @@ def _details(service: ServiceSummary) -> str:
     companions = service.spec.task_template.companions if service.spec is not None else ()
     parts = [_first_few(service.reasons)] if service.reasons else []
     if service.action == "create" and service.nodes:
-        parts.append(f"on {_first_few(service.nodes)}")
+        parts.append(f"probably on {_first_few(service.nodes)}")
     if companions:
         parts.append(f"with the sidecar{'s' * (len(companions) > 1)} {', '.join(item.name for item in companions)}")
     return "; ".join(parts)
@@ -60,7 +60,7 @@ def _details(service: ServiceSummary) -> str:
 
 def _mount_row(mount: MountSummary) -> tuple[str, ...]:
     row = mount.row
-    place = f" on {_first_few(mount.nodes)}" if mount.nodes else ""
+    place = f"{', probably' * mount.is_estimate} on {_first_few(mount.nodes)}" if mount.nodes else ""
     volume = f"{'new ' if mount.is_new else ''}volume {row.name}{place}"
     meaning = {
         MountKind.FILES: "shipped",

@@ -9,7 +9,7 @@ from pyswarm.cli.progress.convergence import Observation
 from pyswarm.cli.projects.mounts import MountKind, MountRow
 from pyswarm.cli.projects.selection import deferred_services, named_services, with_dependencies
 from pyswarm.cli.projects.service_state import should_undo, state_of
-from pyswarm.cli.projects.summary import Summary, summarize_mounts, summarize_services
+from pyswarm.cli.projects.summary import ServiceSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.takeover import PROJECT_LABEL, check_takeover
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
@@ -29,9 +29,10 @@ SPECS = [
 
 
 def test_a_named_service_brings_its_dependencies():
-    assert with_dependencies(SPECS, named_services("shop", SPECS, ["web"])) == {"shop_db", "shop_migrate", "shop_web"}
+    named = named_services("shop", SPECS, ["web"], owners={})
+    assert with_dependencies(SPECS, named) == {"shop_db", "shop_migrate", "shop_web"}
     with pytest.raises(NotFound, match="no such service: wbe"):
-        named_services("shop", SPECS, ["wbe"])
+        named_services("shop", SPECS, ["wbe"], owners={})
 
 
 def test_only_what_waits_for_a_pending_step_is_deferred():
@@ -145,6 +146,19 @@ def test_the_plan_finds_the_existing_volumes_of_each_replica():
         [row], [], {"shop_db-1": ["w1"], "shop_db-2": ["w2"], "shop_files": ["m1"]}, stack="shop"
     )
     assert (mount.nodes, mount.is_new) == (("w1", "w2"), False)
+
+
+def test_the_plan_states_the_node_of_an_existing_volume_but_only_estimates_a_new_one():
+    row = MountRow("db", "./data", "/data", MountKind.DATA, "", "shop_data")
+    services = (ServiceSummary("shop_db", "create", nodes=("w1",), spec=database("shop_data")),)
+
+    def text(volume_nodes):
+        mounts = summarize_mounts([row], services, volume_nodes, stack="shop")
+        return summary_text(Summary("shop", services, mounts=tuple(mounts)))
+
+    assert "service shop_db  probably on w1" in text({})
+    assert text({}).endswith("data in new volume shop_data, probably on w1")
+    assert text({"shop_data": ["w2"]}).endswith("data in volume shop_data on w2")
 
 
 def test_addresses_use_the_users_host_and_never_promise_a_loopback_port():
