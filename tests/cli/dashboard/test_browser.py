@@ -60,6 +60,14 @@ def go(tab: Any, server: Dashboard, path: str) -> None:
     wait_for_connection(tab, "live")
 
 
+def test_the_search_field_shrinks_before_the_names_beside_it(browser: Any, server: Dashboard, expect: Any):
+    with visit(browser, server, viewport={"width": 1180, "height": 700}) as page:
+        expect(page.locator(".viewer")).to_contain_text("admin")
+        page.locator(".brand span").evaluate("name => { name.textContent = 'production' }")
+        for selector in (".brand span", ".viewer"):
+            assert page.locator(selector).evaluate("name => name.scrollWidth <= name.clientWidth"), selector
+
+
 def test_a_link_admits_one_browser_and_leaves_no_key_or_cookie(browser: Any, server: Dashboard, expect: Any):
     link = server.link()
     with browser.new_context() as first, browser.new_context() as second:
