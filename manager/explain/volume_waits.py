@@ -18,6 +18,7 @@ from pyswarm.manager.scheduler.volume_placement import (
     awaited_destination,
     awaited_volume_nodes_of,
     move_command,
+    volumes_of,
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
@@ -86,7 +87,8 @@ def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence
     service = revision.service_name
     lost = [node for node in volume_nodes if is_lost(snapshot.node(node.node_id))]
     present = [node for node in volume_nodes if node not in lost]
-    advice = [step for node in lost for step in volume_recovery_steps(snapshot, node)]
+    lost_data = [volume for node in lost for volume in _volumes_on(snapshot, revision, node)]
+    advice = [step for volume in lost_data for step in volume_recovery_steps(snapshot, volume)]
     for group in volume_node_groups(snapshot, revision, present):
         advice += remedies(snapshot, revision, (group,))
     advice += [f"Move its volumes to another node, and it follows them: `{move_command(node)}`." for node in present]
@@ -95,6 +97,17 @@ def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence
         f"`pyswarm service update --volume-policy empty {service}`."
     )
     return tuple(dict.fromkeys(advice))
+
+
+def _volumes_on(snapshot: Snapshot, revision: Revision, volume_node: VolumeNode) -> list[VolumeNode]:
+    """Return `volume_node`, which names only one volume, and an entry for each other volume of the service there."""
+    locations = VolumeLocations(snapshot)
+    others = [
+        volume_node._replace(volume=volume)
+        for volume in sorted(volumes_of(revision.task_template) - {volume_node.volume})
+        if (location := locations.of(volume)) is not None and volume_node.node_id in location.node_names
+    ]
+    return [volume_node, *others]
 
 
 def volume_recovery_steps(snapshot: Snapshot, volume_node: VolumeNode) -> tuple[str, ...]:

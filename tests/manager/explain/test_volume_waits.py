@@ -63,3 +63,19 @@ def test_a_removed_node_gets_the_remedy_to_reattach_its_volumes():
     assert "has no backup" in restore
     assert "`pyswarm node update --label-add pyswarm.volumes-of.n1=true NODE`" in first
     assert last == WITHOUT
+
+
+def test_every_volume_on_a_lost_node_gets_its_own_advice():
+    world = World(nodes=3)
+    mounts = tuple(Mount(MountType.VOLUME, source=name, target=f"/{name}") for name in ("cache", "data"))
+    world.create(a_service_spec("db", container=ContainerSpec("db:1", mounts=mounts)))
+    world.settle()
+    (task,) = world.running("db")
+    world.kill(task.node_id)
+    world.settle()
+    assert why(world, "db").remedies == (
+        f"Bring node {task.node_id} back: no write is lost then.",
+        "Volume cache has no backup or retained copy to continue from.",
+        "Volume data has no backup or retained copy to continue from.",
+        WITHOUT,
+    )
