@@ -12,7 +12,7 @@ from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.routes.ownership import check_unmanaged, dns_secret_names
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import STACK_LABEL, Secret
+from pyswarm.proto.model.objects import STACK_LABEL, Config, Secret
 
 if TYPE_CHECKING:
     from pyswarm.manager.access.requests import Spec
@@ -45,7 +45,7 @@ def check_request(rights: Rights, snapshot: Snapshot, specs: Sequence["Spec"]) -
         raise_refusals(request_refusals(rights, snapshot, specs))
 
 
-def check_may_compare(rights: Rights, snapshot: Snapshot, secrets: Iterable[Secret], *, stack: str) -> None:
+def check_may_compare(rights: Rights, snapshot: Snapshot, secrets: Iterable[Secret | Config], *, stack: str) -> None:
     """Raise PermissionDenied if comparing a request's content with these stored secrets would confirm a guess.
 
     Equal content needs no write, so `authorize` alone would not refuse it. The secrets of `stack`, which the caller is

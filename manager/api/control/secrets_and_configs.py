@@ -24,9 +24,8 @@ from pyswarm.manager.operations.secrets import (
     relabel_payload,
 )
 from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.routes.ownership import check_unmanaged
 from pyswarm.manager.routes.table import proxy_settings
-from pyswarm.manager.store.changes import Delete, Plan, Update
+from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.gather import Decide, IndependentCreation
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
@@ -215,9 +214,8 @@ def _authorize_rotation(
     is_unchanged = newest.spec.data == data
     if is_unchanged and isinstance(newest, Config) and rights.can_see(newest):
         return  # an operator can read it
-    check_unmanaged(newest)
     # The whole plan would repeat this refusal for each version and service that it writes.
-    authorize(rights, snapshot, (Update(newest),))
+    check_may_compare(rights, snapshot, (newest,), stack="")
     if is_unchanged:
         plan, _ = rotate_payload(snapshot, payload, data, new_id=new_id, force=True)
         authorize(rights, snapshot, plan.changes)
