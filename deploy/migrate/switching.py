@@ -16,6 +16,7 @@ import click
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.records import StackDeploy
+from pyswarm.common.retry import poll
 from pyswarm.deploy.migrate import cluster, compose, images, payloads, swarm, volumes
 from pyswarm.deploy.migrate.checks import (
     changes_since_switch,
@@ -106,7 +107,7 @@ async def _switch_group(fleet: Fleet, selected: Group, sources: Mapping[str, Pat
     if await cluster.markers(fleet.cluster, selected):
         # After an interrupted `back`, Docker's tasks may not have the containers that show their images yet.
         starting = [service for service in swarm.services_of(selected) if not service.is_stopped]
-        await _poll(partial(swarm.not_running, fleet, starting), timeout_seconds)
+        await _pending_after_wait(partial(swarm.not_running, fleet, starting), timeout_seconds)
     group, deploys = await _prepare(fleet, selected.members[0], sources)
     echo_warnings(group.differences)
     if deploys:
@@ -321,7 +322,7 @@ async def _move_to_docker(fleet: Fleet, group: Group, timeout_seconds: float) ->
         await _wait_for_exit("pyswarm", group, still_running)
     click.echo(f"Starting in Docker: {group.name}")
     await swarm.start(fleet, group)
-    waiting = await _poll(lambda: swarm.not_running(fleet, swarm.services_of(group)), timeout_seconds)
+    waiting = await _pending_after_wait(lambda: swarm.not_running(fleet, swarm.services_of(group)), timeout_seconds)
     await volumes.release(fleet, group)
     await cluster.unmark(client, group)
     if waiting:
@@ -339,17 +340,23 @@ async def _tasks_of_removed_services(fleet: Fleet) -> list[str]:
 
 async def _wait_for_exit(system: str, group: Group, still_running: Callable[[], Awaitable[list[str]]]) -> None:
     grace_seconds = max((s.task_template.container_spec.stop_grace_period_seconds for s in group.services), default=0)
-    if running := await _poll(still_running, grace_seconds + _EXIT_SECONDS):
+    if running := await _pending_after_wait(still_running, grace_seconds + _EXIT_SECONDS):
         raise FailedPrecondition(
             f"{group.name} has not stopped in {system}; still running: {', '.join(running)}",
             remedy="When that has exited, run the same command again.",
         )
 
 
-async def _poll(pending: Callable[[], Awaitable[list[str]]], timeout_seconds: float) -> list[str]:
+async def _pending_after_wait(pending: Callable[[], Awaitable[list[str]]], timeout_seconds: float) -> list[str]:
     """Return what is still pending at the timeout, or else an empty list."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_seconds
-    while (remaining := await pending()) and loop.time() < deadline:  # noqa: ASYNC110 - Docker has no task events
-        await asyncio.sleep(_POLL_SECONDS)
+    remaining: list[str] = []
+
+    async def is_over() -> bool:
+        remaining[:] = await pending()
+        return not remaining or loop.time() >= deadline
+
+    # `asyncio.timeout` could cancel the first check, and the empty list would then mean that nothing runs.
+    await poll(is_over, interval_seconds=_POLL_SECONDS)
     return remaining
