@@ -119,15 +119,24 @@ async def remove(client: ControlClient, group: Group) -> None:
         await client.remove_service(service.id)
 
 
-async def active_nodes(client: ControlClient, service_ids: Collection[str]) -> set[str]:
-    """Return the nodes that run a task of these services, or of any service that was removed."""
+async def unfinished_tasks(client: ControlClient, service_ids: Collection[str] = ()) -> list[str]:
+    """Return the ids of the tasks that run or may still start, of these services and of any that was removed.
+
+    It lists all tasks, because the managers cannot select by a removed service. Poll with `active_nodes` instead.
+    """
     task_list = await client.tasks()
-    return {
-        task.node_id
+    return [
+        task.id
         for task in task_list.tasks
-        if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
+        if task.state <= TaskState.RUNNING
         and (task.service_id in service_ids or task.service_id not in task_list.services)
-    }
+    ]
+
+
+async def active_nodes(client: ControlClient, task_ids: Sequence[str]) -> set[str]:
+    """Return the nodes that run one of these tasks."""
+    tasks = (await client.tasks(ids=task_ids)).tasks if task_ids else ()
+    return {task.node_id for task in tasks if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING}
 
 
 async def running_containers(

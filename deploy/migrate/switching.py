@@ -112,7 +112,8 @@ async def _switch_group(fleet: Fleet, selected: Group, sources: Mapping[str, Pat
     echo_warnings(group.differences)
     if deploys:
         # After an interrupted `back` or a `stack rm`, the earlier tasks may still have the data open.
-        await _wait_for_exit("pyswarm", group, partial(_tasks_of_removed_services, fleet))
+        task_ids = await cluster.unfinished_tasks(fleet.cluster)
+        await _wait_for_exit("pyswarm", group, partial(_running_tasks, fleet, task_ids))
     if not await cluster.services_of(fleet.cluster, group):
         await cluster.mark(fleet.cluster, group)
     # Without a marker the group was switched earlier, and someone has started it in Docker again.
@@ -216,10 +217,11 @@ async def _check_nodes(fleet: Fleet, group: Group) -> None:
                 f"the pyswarm node on {machine.name} is not ready", remedy="Run `pyswarm doctor` there."
             )
     named = {id for machine in fleet.machines for id in (machine.node_id, machine.docker_node_id)}
-    ids = [service.id for service in await cluster.services_of(fleet.cluster, group)]
+    service_ids = [service.id for service in await cluster.services_of(fleet.cluster, group)]
+    task_ids = await cluster.unfinished_tasks(fleet.cluster, service_ids)
     unnamed = [
         nodes[id].description.hostname
-        for id in await cluster.active_nodes(fleet.cluster, ids) & nodes.keys() - named
+        for id in await cluster.active_nodes(fleet.cluster, task_ids) & nodes.keys() - named
         if group.volumes or group.blockers or nodes[id].status.state != NodeState.READY
     ]
     tasks = await swarm.active_tasks(fleet, swarm.services_of(group))
@@ -308,17 +310,20 @@ async def _move_to_docker(fleet: Fleet, group: Group, timeout_seconds: float) ->
         if users := await cluster.running_containers(runtimes, group, only_standalone=True):
             raise FailedPrecondition(f"{users[0]} uses a volume of {group.name}", remedy="Stop it with `pyswarm stop`.")
 
-        async def still_running() -> list[str]:
-            return [
-                *await cluster.running_containers(runtimes, group),
-                *await _tasks_of_removed_services(fleet),
-                *await swarm.still_running(fleet, group, only_stopped_services=True),
-            ]
-
         await swarm.open_connections(fleet, group)
         await cluster.mark(client, group)
         click.echo(f"Stopping in pyswarm: {group.name}")
         await cluster.remove(client, group)
+        # A task does not name its service once that is removed, so the tasks of other groups count too.
+        task_ids = await cluster.unfinished_tasks(client)
+
+        async def still_running() -> list[str]:
+            return [
+                *await cluster.running_containers(runtimes, group),
+                *await _running_tasks(fleet, task_ids),
+                *await swarm.still_running(fleet, group, only_stopped_services=True),
+            ]
+
         await _wait_for_exit("pyswarm", group, still_running)
     click.echo(f"Starting in Docker: {group.name}")
     await swarm.start(fleet, group)
@@ -333,9 +338,8 @@ async def _move_to_docker(fleet: Fleet, group: Group, timeout_seconds: float) ->
     click.echo(f"Switched back {group.name} to Docker")
 
 
-async def _tasks_of_removed_services(fleet: Fleet) -> list[str]:
-    """A task does not name its service once that is removed, so the tasks of other groups count too."""
-    return [f"a task on node {id}" for id in await cluster.active_nodes(fleet.cluster, service_ids=())]
+async def _running_tasks(fleet: Fleet, task_ids: Sequence[str]) -> list[str]:
+    return [f"a task on node {id}" for id in await cluster.active_nodes(fleet.cluster, task_ids)]
 
 
 async def _wait_for_exit(system: str, group: Group, still_running: Callable[[], Awaitable[list[str]]]) -> None:
