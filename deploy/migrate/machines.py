@@ -40,13 +40,15 @@ _IDENTITY_SCRIPT: Final = 'echo "${PYSWARM_ROOT:-/}"; cat "${PYSWARM_ROOT:-}/var
 class Machine:
     """`name` is the value of `--machine`. `node_id` is its pyswarm node, or "" if it has not joined a cluster.
 
-    `engine` is Docker's API, and `docker_info` its `GET /info`. With `settings`, the clients in `cli/client` reach this
-    machine's pyswarm daemons; `paths` are pyswarm's paths on the machine itself, for commands.
+    `engine` is Docker's API, `docker_info` its `GET /info`, and `docker_api_version` the newest version that it serves.
+    With `settings`, the clients in `cli/client` reach this machine's pyswarm daemons; `paths` are pyswarm's paths on
+    the machine itself, for commands.
     """
 
     name: str
     engine: EngineClient
     docker_info: JsonObject
+    docker_api_version: str
     docker_socket: str
     settings: Settings
     paths: NodePaths
@@ -156,6 +158,7 @@ async def _connect(
         name=name,
         engine=engine,
         docker_info=await engine.get("/info", action="describe itself"),
+        docker_api_version=(await engine.get("/version", action="report its version")).text("ApiVersion"),
         docker_socket=docker_socket,
         settings=Settings(local_paths),
         paths=paths,

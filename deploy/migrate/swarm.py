@@ -10,10 +10,9 @@ from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.deploy.migrate import compose, swarm_specs
 from pyswarm.deploy.migrate.compose_containers import is_stopped
 from pyswarm.deploy.migrate.holders import running_containers
-from pyswarm.deploy.migrate.machines import Fleet
+from pyswarm.deploy.migrate.machines import Fleet, Machine
 from pyswarm.deploy.migrate.records import DockerService, Group
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.worker.docker.engine.client import EngineClient
 from pyswarm.worker.docker.engine.errors import EngineFailure
 
 _ACTIVE_STATES: Final = ("assigned", "accepted", "preparing", "ready", "starting", "running")
@@ -67,7 +66,7 @@ async def revert_deploy(fleet: Fleet, group: Group) -> None:
 
 async def start(fleet: Fleet, group: Group) -> None:
     """Undo `stop`, for the services and projects that it reached."""
-    nodes = await _manager(fleet).get_list("/nodes", action="list the nodes") if services_of(group) else []
+    nodes = await _manager(fleet).engine.get_list("/nodes", action="list the nodes") if services_of(group) else []
     volumes = {volume.docker.text("Name") for volume in group.volumes}
 
     def restored(current: JsonObject) -> dict[str, Any] | None:
@@ -86,9 +85,9 @@ async def start(fleet: Fleet, group: Group) -> None:
 
 async def _update(fleet: Fleet, service: DockerService, edit: Callable[[JsonObject], dict[str, Any] | None]) -> None:
     """Write the spec that `edit` returns for the current service. Docker reports a lost race like any other failure."""
-    engine, path = _manager(fleet), f"/services/{service.id}"
+    engine, path = _manager(fleet).engine, f"/services/{service.id}"
     # With an older API version, Docker drops the fields that are newer than it.
-    newest = (await engine.get("/version", action="report its version")).text("ApiVersion")
+    newest = _manager(fleet).docker_api_version
     action = f"update service {service.name}"
     for attempts_left in reversed(range(_UPDATE_ATTEMPTS)):
         current = await engine.get(path, action=f"inspect service {service.name}")
@@ -107,7 +106,7 @@ async def _update(fleet: Fleet, service: DockerService, edit: Callable[[JsonObje
 async def active_tasks(fleet: Fleet, services: list[DockerService]) -> list[JsonObject]:
     """Return the tasks that have a container or may still get one."""
     ids = {service.id for service in services}
-    tasks = await _manager(fleet).get_list("/tasks", action="list the tasks") if ids else []
+    tasks = await _manager(fleet).engine.get_list("/tasks", action="list the tasks") if ids else []
     return [
         task
         for task in tasks
@@ -139,7 +138,9 @@ async def still_running(fleet: Fleet, group: Group, *, only_stopped_services: bo
 async def not_running(fleet: Fleet, services: list[DockerService]) -> list[str]:
     """Name the services that lack running tasks. One that had none before the switch is not waited for."""
     ids = {service.id for service in services if service.tasks}
-    rows = await _manager(fleet).get_list("/services", action="list services", query={"status": "1"}) if ids else []
+    rows = (
+        await _manager(fleet).engine.get_list("/services", action="list services", query={"status": "1"}) if ids else []
+    )
     return [
         row.inner("Spec").text("Name")
         for row in rows
@@ -149,6 +150,6 @@ async def not_running(fleet: Fleet, services: list[DockerService]) -> list[str]:
     ]
 
 
-def _manager(fleet: Fleet) -> EngineClient:
+def _manager(fleet: Fleet) -> Machine:
     assert fleet.docker_manager is not None, "services are read from a manager"
-    return fleet.docker_manager.engine
+    return fleet.docker_manager
