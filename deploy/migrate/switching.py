@@ -85,6 +85,9 @@ async def back(fleet: Fleet, names: Sequence[str], *, force: bool, timeout_secon
             groups.append(group)
         elif await cluster.services_of(fleet.cluster, group):
             echo_warnings([f"both systems have services of {group.name}; if they share data, stop one side yourself"])
+        elif await volumes.has_only_unused_binds(fleet, group):
+            click.echo(f"Releasing the volumes of {group.name}, which an unfinished switch has borrowed")
+            await volumes.release(fleet, group)
     for group in groups:
         await _move_to_docker(fleet, group, timeout_seconds)
     if not groups:

@@ -98,6 +98,13 @@ async def has_borrowed(fleet: Fleet, group: Group) -> bool:
     return any(volume.labels.get(BORROWER_LABEL) in group.members for ours in listings for volume in ours.values())
 
 
+async def has_only_unused_binds(fleet: Fleet, group: Group) -> bool:
+    """Whether the group's volumes are borrowed and no container has one, as after a switch that stopped nothing."""
+    borrowed = (volume for _, listing in await borrowed_volumes(fleet) for volume in listing)
+    binds = [volume for volume in borrowed if volume.labels[BORROWER_LABEL] in group.members]
+    return bool(binds) and not any(volume.containers for volume in binds)
+
+
 async def release(fleet: Fleet, group: Group) -> None:
     """Return the volumes to Docker. Without the binds, a deploy in pyswarm cannot become a second writer."""
     mounted = {mount.source for spec in group.services for mount in mounts_of(spec.task_template)}

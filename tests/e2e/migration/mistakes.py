@@ -23,3 +23,22 @@ def test_after_a_prune_back_refuses_and_the_volumes_are_held_again() -> None:
         site.run("m1", "pyswarm", "migrate", "switch")
         with pytest.raises(RuntimeError, match="volume is in use"):
             site.docker("volume", "rm", "notes_notes")
+
+
+def test_back_releases_the_volumes_of_a_refused_switch() -> None:
+    with migration_lab(workers=0, has_swarm=False) as site:
+
+        def pyswarm(*arguments: str) -> str:
+            return site.run("m1", "pyswarm", *arguments).decode()
+
+        def holders() -> list[str]:
+            return site.docker("ps", "--all", "--filter=name=pyswarm-holds-", "--format={{.Names}}").split()
+
+        site.deploy_project()
+        pyswarm("init", "--advertise-addr", site.manager.address)
+        pyswarm("node", "update", "--availability=drain", "self")
+        with pytest.raises(RuntimeError, match="no pyswarm node can run"):
+            pyswarm("migrate", "switch")
+        assert holders() == ["pyswarm-holds-notes_notes"]
+        pyswarm("migrate", "back")
+        assert (holders(), pyswarm("volume", "ls", "--quiet")) == ([], "")
