@@ -30,8 +30,7 @@ from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.controller import TaskController
 from pyswarm.worker.agent.tasks.images import Images
 from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
-from pyswarm.worker.agent.tasks.network_request import network_request_of, published_ports
-from pyswarm.worker.agent.tasks.record import accepts_connections
+from pyswarm.worker.agent.tasks.network_request import accepts_connections, network_request_of, published_ports
 from pyswarm.worker.agent.tasks.resources import TaskResources, resource_kinds
 from pyswarm.worker.agent.tasks.steps import is_alive
 from pyswarm.worker.agent.tasks.writer_guard import WriterGuard

@@ -12,7 +12,7 @@ from immutables import Map
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import Endpoint
-from pyswarm.worker.network.datapath.rounds import PeerPath, tunnel_of
+from pyswarm.worker.network.datapath.peer_paths import PeerPath, tunnel_of
 from pyswarm.worker.network.views import Changes, Delta, View, ViewChange, Views
 
 

@@ -30,8 +30,7 @@ from pyswarm.worker.network.host.host_side import AttachedTask, HostSettings, Ho
 from pyswarm.worker.network.host.ipam import claim, gateway_of
 from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
 from pyswarm.worker.network.host.ports import check_ports
-from pyswarm.worker.network.mesh.mesh import has_engine_shares
-from pyswarm.worker.network.mesh.state import engine_port_of
+from pyswarm.worker.network.mesh.engine_ports import engine_port_of, has_engine_shares
 from pyswarm.worker.network.periodic_repair import repair_periodically
 from pyswarm.worker.network.standalone.access_rules import ContainerAccess
 from pyswarm.worker.network.standalone.sandbox import Sandbox

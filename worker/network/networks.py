@@ -29,8 +29,8 @@ from pyswarm.worker.network.container_links import (
     link_name,
 )
 from pyswarm.worker.network.datapath.guard import Guard
+from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.datapath.prober import DataPathProber
-from pyswarm.worker.network.datapath.rounds import PeerPath, Tunnel
 from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
 from pyswarm.worker.network.health import network_conditions
 from pyswarm.worker.network.host_network import AttachOptions, NodeNetwork, Ports

@@ -13,10 +13,9 @@ from typing import Final
 
 from pyswarm.proto.errors import FailedPrecondition, Internal
 from pyswarm.proto.model.networks import PortMapping
-from pyswarm.worker.network.host.sysctls import set_sysctls
+from pyswarm.worker.network.host.sysctls import CONNTRACK_SYSCTLS, set_sysctls
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.kernel.nft import run_once
-from pyswarm.worker.network.overlay.namespace import CONNTRACK_SYSCTLS
 
 _UNMAPPED_MARK: Final = 0x7073_0000
 """The packet mark of the node's health probes, which connect directly to the port that the program listens on."""

@@ -12,7 +12,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.worker.network.backend_filter import BackendFilter
-from pyswarm.worker.network.datapath.rounds import PeerPath
+from pyswarm.worker.network.datapath.peer_paths import PeerPath
 from pyswarm.worker.network.subnet_overlap import SubnetOverlaps
 from pyswarm.worker.network.updates import NetworkUpdate
 from pyswarm.worker.network.view_file import ViewFile

@@ -25,7 +25,7 @@ from pyswarm.worker.dns import entries, records
 from pyswarm.worker.network.backend_filter import BackendFilter
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 from pyswarm.worker.network.datapath import rounds
-from pyswarm.worker.network.datapath.rounds import PeerPath, Tunnel
+from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 

@@ -17,8 +17,8 @@ from pyswarm.worker.agent.tasks.container import TaskContainer
 from pyswarm.worker.agent.tasks.container_config import expand_spec
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.members import TaskMember
-from pyswarm.worker.agent.tasks.network_request import network_request_of
-from pyswarm.worker.agent.tasks.record import TaskRecord, accepts_connections
+from pyswarm.worker.agent.tasks.network_request import accepts_connections, network_request_of
+from pyswarm.worker.agent.tasks.record import TaskRecord
 
 log = get_logger(__name__)
 

@@ -31,8 +31,13 @@ from pyswarm.worker.agent.tasks.host_ports import choose_host_ports
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.listening import ListenerWatch, until_listening
 from pyswarm.worker.agent.tasks.members import members_of
-from pyswarm.worker.agent.tasks.network_request import drain_delay_seconds, expected_ports, published_ports
-from pyswarm.worker.agent.tasks.record import TaskRecord, accepts_connections, boot_identity
+from pyswarm.worker.agent.tasks.network_request import (
+    accepts_connections,
+    drain_delay_seconds,
+    expected_ports,
+    published_ports,
+)
+from pyswarm.worker.agent.tasks.record import TaskRecord, boot_identity
 from pyswarm.worker.agent.tasks.resources import TaskResource, TaskResources, runtime_wait_reason
 from pyswarm.worker.agent.tasks.steps import Step, final_status, next_step
 from pyswarm.worker.agent.tasks.wait_reporter import WaitReporter

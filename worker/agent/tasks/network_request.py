@@ -5,7 +5,7 @@ from collections.abc import Collection
 from pyswarm.common.values.ports import with_host_ports
 from pyswarm.proto.model.networks import BUILT_IN, HOST, PROXY_NETWORK_ID
 from pyswarm.proto.model.routes import PROXY_NAME
-from pyswarm.proto.model.states import PublishMode
+from pyswarm.proto.model.states import PublishMode, TaskState
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 
@@ -35,6 +35,12 @@ def network_request_of(accepted: AcceptedTask) -> NetworkRequest:
         on_proxy_network=on_proxy_network,
         is_proxy=on_proxy_network is not None and accepted.service_name == PROXY_NAME,
     )
+
+
+def accepts_connections(accepted: AcceptedTask) -> bool:
+    """Whether a task's ports were published when it was last journaled."""
+    is_closed = accepted.is_shut or accepted.task.is_draining_connections
+    return accepted.status.state is TaskState.RUNNING and not is_closed
 
 
 def published_ports(accepted: AcceptedTask, mode: PublishMode | None = None) -> list[tuple[str, int, int]]:

@@ -162,12 +162,6 @@ def _message_text(state: TaskState, message: Why) -> str:
     return f"{PHASES.get(state, 'starting')}: {message}" if is_wait else str(message)
 
 
-def accepts_connections(accepted: AcceptedTask) -> bool:
-    """Whether a task's ports were published when it was last journaled."""
-    is_closed = accepted.is_shut or accepted.task.is_draining_connections
-    return accepted.status.state is TaskState.RUNNING and not is_closed
-
-
 def boot_identity() -> str:
     """Return a value that changes at each boot. A node in a container may get the same pid namespace number again."""
     init = read_stat(1)

@@ -5,7 +5,8 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkTrouble
-from pyswarm.worker.network.datapath.rounds import PeerPath, Target, Tunnel, Verdict
+from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
+from pyswarm.worker.network.datapath.rounds import Target, Verdict
 
 _NAMES_MAX = 3
 

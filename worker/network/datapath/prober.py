@@ -21,17 +21,10 @@ from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.datapath import findings
 from pyswarm.worker.network.datapath.findings import Fault
+from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.datapath.probes import Probe
 from pyswarm.worker.network.datapath.reachability import Reachability
-from pyswarm.worker.network.datapath.rounds import (
-    PeerPath,
-    Rounds,
-    Tunnel,
-    Verdict,
-    affects_paths,
-    paths_of,
-    tunnels_of,
-)
+from pyswarm.worker.network.datapath.rounds import Rounds, Verdict, affects_paths, paths_of, tunnels_of
 from pyswarm.worker.network.datapath.taps import Tap, tap
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.periodic_repair import repair_periodically

@@ -9,16 +9,17 @@ a peer needs to learn about this node.
 import heapq
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from enum import Enum, IntEnum, auto
+from enum import Enum, auto
 from itertools import count
 from typing import NamedTuple
 
 from pyswarm.common.heartbeat_timing import grace_seconds, period_seconds
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel, tunnel_of
 from pyswarm.worker.network.datapath.probes import Kind
-from pyswarm.worker.network.tunnel_addressing import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VNI, tunnel_overhead_bytes
-from pyswarm.worker.network.views import Changes, View, Views
+from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
+from pyswarm.worker.network.views import Changes, Views
 
 ROUND_SECONDS = 5.0
 """The pause after a round that was answered. It bounds how long a loss goes unnoticed."""
@@ -32,17 +33,6 @@ _SMALL_ANSWERS_MAX = 8
 """A probe kind counts as blocked once this many small probes were answered while it was not."""
 
 _DEFAULT_MTU = 1500
-
-
-class Tunnel(IntEnum):
-    OVERLAY = OVERLAY_VNI
-    MESH = MESH_VNI
-    ENCRYPTED = ENCRYPTED_VNI
-
-
-class PeerPath(NamedTuple):
-    tunnel: Tunnel
-    number: int
 
 
 class Target(NamedTuple):
@@ -101,10 +91,6 @@ def _mesh_peers(views: Views) -> list[int]:
     serving = {number for _, _, number in views.mesh.shares}
     serves = views.place.number in serving
     return [number for number, peer in views.mesh.peers.items() if not peer.is_down and (serves or number in serving)]
-
-
-def tunnel_of(view: View) -> Tunnel:
-    return Tunnel.ENCRYPTED if view.settings.is_encrypted else Tunnel.OVERLAY
 
 
 @dataclass

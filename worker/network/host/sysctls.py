@@ -9,6 +9,14 @@ from pathlib import Path
 
 from pyswarm.proto.errors import FailedPrecondition
 
+CONNTRACK_SYSCTLS = {
+    "netfilter/nf_conntrack_tcp_timeout_established": 5 * 24 * 3600,
+    "netfilter/nf_conntrack_tcp_timeout_close_wait": 3600,
+    # Otherwise an out-of-window packet is not translated back, and its receiver resets the connection.
+    "netfilter/nf_conntrack_tcp_be_liberal": 1,
+}
+"""For every namespace that translates containers' connections: the overlay's, and those with a port map."""
+
 _ROOT = Path("/proc/sys/net")
 _RA_UNLESS_FORWARDING, _RA_ALWAYS = "1", "2"
 """Values of `accept_ra`."""

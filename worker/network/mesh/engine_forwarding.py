@@ -13,8 +13,8 @@ from pyswarm.worker.network.host.stale_flows import TrackedFlows
 from pyswarm.worker.network.kernel import dumps, scripts
 from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.kernel.scripts import Table, elements
+from pyswarm.worker.network.mesh.engine_ports import EnginePort
 from pyswarm.worker.network.mesh.rules import ENGINE_TABLE
-from pyswarm.worker.network.mesh.state import EnginePort
 from pyswarm.worker.network.periodic_repair import log_restored
 
 

@@ -21,6 +21,7 @@ from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.mesh import rules
 from pyswarm.worker.network.mesh.device import DeviceConfig, MeshDevice
 from pyswarm.worker.network.mesh.engine_forwarding import EngineForwarding
+from pyswarm.worker.network.mesh.engine_ports import has_engine_shares
 from pyswarm.worker.network.mesh.forwarded_flows import ForwardedFlows
 from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.mesh.rules import EGRESS, LocalNode
@@ -286,11 +287,6 @@ class Mesh:
             self.problems = (NetworkTrouble(f"failed to set up the routing mesh: {message}", remedy),)
             raise
         self._needs_resync = False
-
-
-def has_engine_shares(changes: Changes) -> bool:
-    """Whether any of the changed shares belongs to a node that uses Docker Engine."""
-    return any(share is not None and share.engine_address for delta in changes.shares for share in delta)
 
 
 def _node_number_problems(views: Views) -> tuple[NetworkTrouble, ...]:

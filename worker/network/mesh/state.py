@@ -10,11 +10,11 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from pyswarm.common.values.network_address import is_remote_host_address
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer, Share
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4
 from pyswarm.worker.network.host.ports import Port, is_valid_protocol
+from pyswarm.worker.network.mesh.engine_ports import EnginePort, engine_port_of
 from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.mesh.slots import Slots
 from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
@@ -22,25 +22,6 @@ from pyswarm.worker.network.views import Delta
 
 _DEFAULT_MTU = 1500
 _NAMED_PORTS_MAX = 8
-
-
-class EnginePort(NamedTuple):
-    """A TCP port of a node that uses Docker Engine."""
-
-    node: int
-    address: str
-    number: int
-
-
-def engine_port_of(share: Share | None, own_address: str) -> EnginePort | None:
-    """Return the address and port to forward to if the share's node uses Docker Engine, otherwise None.
-
-    A node behind this node's NAT has the same address as this node and is unreachable, so it also gives None.
-    """
-    if share is None or share.engine_address in ("", own_address) or share.protocol != "tcp":
-        return None
-    is_usable = is_remote_host_address(share.engine_address)
-    return EnginePort(share.node_number, share.engine_address, share.port) if is_usable else None
 
 
 class MeshDiff(NamedTuple):

@@ -12,7 +12,7 @@ from pathlib import Path
 from pyswarm.common.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.host.sysctls import set_sysctls
+from pyswarm.worker.network.host.sysctls import CONNTRACK_SYSCTLS, set_sysctls
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.link_state import LinkState, restore_link
 from pyswarm.worker.network.overlay.layout import SINK_LINK, host_length, with_ipv6
@@ -60,13 +60,6 @@ _IPV6_SYSCTLS = {
     "ipv6/conf/default/ignore_routes_with_linkdown": 0,
     "ipv6/icmp/ratelimit": 0,
 }
-CONNTRACK_SYSCTLS = {
-    "netfilter/nf_conntrack_tcp_timeout_established": 5 * 24 * 3600,
-    "netfilter/nf_conntrack_tcp_timeout_close_wait": 3600,
-    # Otherwise an out-of-window packet is not translated back, and its receiver resets the connection.
-    "netfilter/nf_conntrack_tcp_be_liberal": 1,
-}
-"""For every namespace that translates containers' connections: this one, and those with a port map."""
 
 CONNTRACK_MAX_MIN = 262_144
 """The minimum number of connections that the host must be able to track."""

@@ -13,13 +13,12 @@ from pyswarm.proto.model.network_views import Endpoint, NetworkSettings, Network
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network.datapath import probes
 from pyswarm.worker.network.datapath.findings import Fault, problems_of
+from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.datapath.probes import Kind, Probe
 from pyswarm.worker.network.datapath.rounds import (
     ATTEMPTS_PER_SECOND_MAX,
-    PeerPath,
     Rounds,
     Target,
-    Tunnel,
     Verdict,
     affects_paths,
     paths_of,
