@@ -27,11 +27,14 @@ from pyswarm.cli.projects.builds import SERVICE, BuildSecret, ImageBuild, normal
 from pyswarm.cli.projects.dockerfile_reads import named_registries
 from pyswarm.cli.settings import Settings
 from pyswarm.common.dockerfile.urls import IMAGE, repository_of
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, images_of, map_containers, map_mount_images
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2, types_pb2
+
+_SALT_LABEL = "com.pyswarm.image.salt"
 
 
 @dataclass(frozen=True)
@@ -99,7 +102,7 @@ def match_images(
 
 
 def _only_copies_files(recipe: Recipe) -> bool:
-    """Whether the digest covers all inputs. Building such an image again could only change its times."""
+    """Whether the digest covers all inputs. Building such an image again could only change its times and salt."""
     build = recipe.build
     has_other_sources = recipe.images or build.named_contexts or isinstance(build.context, str)
     return build.ignored is not None and not has_other_sources
@@ -180,6 +183,8 @@ def build_request(recipe: Recipe, addresses: Mapping[str, str], inputs: Inputs) 
     # The node caches a context under this id. It has no local path, so that a CI job finds what a laptop has sent.
     contexts = {name: pb.BuildContext(directory=f"{build.name} {name}".strip()) for name in inputs.directories}
     contexts |= {name: pb.BuildContext(address=address) for name, address in addresses.items()}
+    # Viewers see the image's digest. Without a salt, they could test guesses of a short file's content against it.
+    salt = {_SALT_LABEL: SYSTEM_ENTROPY.bytes(16).hex()} if _only_copies_files(recipe) else {}
     return pb.BuildRequest(
         context=contexts.get("") or pb.BuildContext(address=str(build.context)),
         named_contexts={name: context for name, context in contexts.items() if name},
@@ -188,7 +193,7 @@ def build_request(recipe: Recipe, addresses: Mapping[str, str], inputs: Inputs) 
         tags=[build.name],
         target=build.target,
         arguments=build.arguments,
-        labels=build.labels,
+        labels={**build.labels, **salt},
         platform=build.platform,
         no_cache_stages=build.no_cache_stages,
         network=build.network,

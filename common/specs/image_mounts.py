@@ -11,6 +11,9 @@ OWNER_LABEL: Final = "com.pyswarm.volume.owner"
 OWNER_CONTAINER: Final = "container"
 """With this value of the label in a mount, an empty volume that belongs to root is given to the container's user."""
 
+SEED_DIGEST_LABEL: Final = "com.pyswarm.volume.seed-digest"
+"""A hash of the project's local files when a volume was first deployed. It would let a viewer test guesses of them."""
+
 WRITTEN_PATHS_MAX: Final = 10
 """How many of a task's written files are reported by name."""
 

@@ -6,13 +6,14 @@ case only names in the scope remain, so the result does not depend on whether th
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
 
 from pyswarm.common.rules.state_reasons import object_name_pattern
 from pyswarm.common.specs.differences import hide_values
+from pyswarm.common.specs.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.common.specs.volume_options import LOCAL, is_cluster_mount
 from pyswarm.manager.access.scope import Scope
@@ -132,6 +133,8 @@ def _for_viewer(subject: Object) -> Object:
             return replace(subject, task_template=_template_without_values(subject.task_template))
         case Config():
             return replace(subject, spec=replace(subject.spec, data=b""))
+        case ManagedVolume(cluster=ClusterVolume() as cluster):  # it takes the labels of the mount
+            return replace(subject, cluster=replace(cluster, labels=_without_seed_digest(cluster.labels)))
     return subject
 
 
@@ -153,11 +156,18 @@ def _container_without_values(container: ContainerSpec) -> ContainerSpec:
 
 
 def _mount_without_values(mount: Mount) -> Mount:
-    if mount.volume is None or is_cluster_mount(mount):
+    if mount.volume is None:
         return mount
-    public = _PUBLIC_VOLUME_OPTIONS if mount.volume.driver in ("", LOCAL) else ()
-    options = {name: text if name in public else HIDDEN for name, text in mount.volume.options.items()}
-    return replace(mount, volume=replace(mount.volume, options=options))
+    volume = replace(mount.volume, labels=_without_seed_digest(mount.volume.labels))
+    if not is_cluster_mount(mount):
+        public = _PUBLIC_VOLUME_OPTIONS if volume.driver in ("", LOCAL) else ()
+        options = {name: text if name in public else HIDDEN for name, text in volume.options.items()}
+        volume = replace(volume, options=options)
+    return replace(mount, volume=volume)
+
+
+def _without_seed_digest(labels: Mapping[str, str]) -> Mapping[str, str]:
+    return {**labels, SEED_DIGEST_LABEL: HIDDEN} if labels.get(SEED_DIGEST_LABEL) else labels
 
 
 def _without_other_stacks(subject: Object, scope: Scope) -> Object:

@@ -22,13 +22,11 @@ from pyswarm.cli.projects.mounts.layout import DataVolume, lay_out, location_of,
 from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind, MountPlan, MountRow, Upload
 from pyswarm.cli.projects.mounts.paths import display_path, path_below
 from pyswarm.cli.projects.mounts.volume_names import SLOT, replica_volume_name
-from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL
+from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL, SEED_DIGEST_LABEL
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.object_name import stack_service_name
 
-_SEED_DIGEST_LABEL = "com.pyswarm.volume.seed-digest"
-"""`Source.digest` at the time when a volume was first deployed."""
 _OMITTED_SHOWN = 3
 _DATABASE_ALONE = (
     "is a database file in a mount of its own. SQLite writes its journal beside the file, and that is lost with the "
@@ -207,9 +205,7 @@ class _Rewriter:
         if volume.name in self._deployed.volumes:
             # A volume is listed as soon as its first task is assigned, and that task may still need the seed.
             self._seeds[volume.name] = deployed.seed_image if deployed else "", "exists, local files are not copied"
-            first_digest = (
-                deployed.volume.labels.get(_SEED_DIGEST_LABEL, "") if deployed and deployed.volume else digest
-            )
+            first_digest = deployed.volume.labels.get(SEED_DIGEST_LABEL, "") if deployed and deployed.volume else digest
             if digest not in ("", first_digest):
                 self._warn_of_changed_seed(volume, at)
             digest = first_digest
@@ -224,7 +220,7 @@ class _Rewriter:
             )
         else:
             self._seeds[volume.name] = "", "starts empty"
-        self._declare_volume(volume.name, at, {OWNER_LABEL: OWNER_CONTAINER, _SEED_DIGEST_LABEL: digest})
+        self._declare_volume(volume.name, at, {OWNER_LABEL: OWNER_CONTAINER, SEED_DIGEST_LABEL: digest})
 
     def _warn_of_changed_seed(self, volume: DataVolume, at: FilePosition) -> None:
         predicate = (

@@ -12,7 +12,7 @@ from pyswarm.cli.client import build as build_client
 from pyswarm.cli.projects import file_hashes
 from pyswarm.cli.projects.build_inputs import literal_pattern, read_inputs, read_recipe
 from pyswarm.cli.projects.builds import BuildSecret, ImageBuild
-from pyswarm.cli.projects.images import match_images, with_images
+from pyswarm.cli.projects.images import build_request, match_images, with_images
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.spec import ContainerSpec, Mount, MountType, ServiceSpec, TaskSpec, images_of
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -93,6 +93,18 @@ def test_a_build_can_be_limited_to_literal_paths(tmp_path: Path) -> None:
     listing = read_inputs(read_recipe(build), {}).directories[""].listing
     assert listing is not None
     assert [entry.path for entry in listing(())] == [b"a", b"a/[id] *", b"a/[id] */f", b"b"]
+
+
+def test_an_image_of_shipped_files_gets_a_random_label_that_is_not_an_input(folder: Path) -> None:
+    def labels(build: ImageBuild) -> dict[str, str]:
+        recipe = read_recipe(build)
+        return dict(build_request(recipe, {}, read_inputs(recipe, {})).labels)
+
+    shipped = build_of(folder, dockerfile_text="FROM scratch\nCOPY . /", ignored=())
+    assert labels(shipped) != labels(shipped)
+    assert labels(build_of(folder)) == {}
+    image = stored("shop_web", match_images([shipped], ())["shop_web"].inputs_digest)
+    assert match_images([shipped], [image], rebuild=True)["shop_web"].reference == image.reference
 
 
 def test_a_settled_file_is_hashed_once(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,7 +40,7 @@ from pyswarm.proto.v1 import needs_pb2, types_pb2
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 from pyswarm.proto.v1.needs_pb2_grpc import NeedsStub
 
-VALUES = ("PLANTED-env", "PLANTED-old-env", "PLANTED-config", "PLANTED-token", "PLANTED-share", "PLANTED-as-sent")
+VALUES = tuple(f"PLANTED-{name}" for name in ("env", "old-env", "config", "token", "share", "as-sent", "seed-digest"))
 """What operators and root may read, and viewers may not."""
 NEVER_SHOWN = ("PLANTED-secret", "PLANTEDlogin")
 FOREIGN = "zzblog"
@@ -49,7 +49,10 @@ SHARED_VOLUME = Mount(MountType.VOLUME, "shop_shared", "/shared", exclusive=True
 
 
 def planted_spec(stack: str, value: str) -> ServiceSpec:
-    share = VolumeSpec(options={"type": "cifs", "device": "//files.example/x", "o": "password=PLANTED-share"})
+    share = VolumeSpec(
+        options={"type": "cifs", "device": "//files.example/x", "o": "password=PLANTED-share"},
+        labels={"com.pyswarm.volume.seed-digest": "PLANTED-seed-digest"},
+    )
     spec = in_stack(f"{stack}_web", image=f"registry.lab:5000/{stack}:1")
     mounts = (Mount(MountType.VOLUME, f"{stack}_data", "/data", volume=share), SHARED_VOLUME)
     return template(
