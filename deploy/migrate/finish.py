@@ -16,7 +16,7 @@ from pyswarm.common.retry import poll
 from pyswarm.common.values.human import size
 from pyswarm.deploy.migrate import volumes
 from pyswarm.deploy.migrate.checks import check_all_nodes_named, has_begun_leaving
-from pyswarm.deploy.migrate.holders import remove_holders, running_containers
+from pyswarm.deploy.migrate.holders import holder_names, remove_holders, running_containers
 from pyswarm.deploy.migrate.machines import Fleet, Machine, locked
 from pyswarm.deploy.migrate.options import with_fleet
 from pyswarm.deploy.migrate.pausing import mounted_volumes, next_update_after_resume, paused, resumed
@@ -87,6 +87,12 @@ async def _release_old_copies(machine: Machine) -> None:
         users = sorted(min(container.texts("Names"), key=len)[1:] for container in containers)
         removal = f"docker rm {shlex.join(users)} && " if users else ""
         click.echo(f"To delete Docker's old copies on {machine.name}: {removal}docker volume rm {shlex.join(names)}")
+    # Such as those of anonymous volumes that Docker has replaced. They stay, because the data may exist only there.
+    if holders := await holder_names(machine):
+        click.echo(
+            f"Docker volumes that pyswarm has not copied are still held on {machine.name}. Save the data that you "
+            f"need from them, and then run: docker rm --force {shlex.join(holders)}"
+        )
 
 
 async def _copy_volumes(fleet: Fleet) -> None:

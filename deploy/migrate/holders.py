@@ -61,6 +61,13 @@ async def remove_holders(machine: Machine, docker_names: Iterable[str]) -> None:
     await remove_helper_image(machine)
 
 
+async def holder_names(machine: Machine) -> list[str]:
+    query = {"all": "1", "filters": json.dumps({"label": [HOLDER_LABEL]})}
+    containers = await machine.engine.get_list("/containers/json", action="list the containers", query=query)
+    names = (name.removeprefix("/") for container in containers for name in container.texts("Names"))
+    return sorted(name for name in names if name.startswith(_PREFIX))
+
+
 async def running_containers(machine: Machine, **filters: list[str]) -> list[JsonObject]:
     """List Docker's running containers, apart from the migration's own."""
     query = {"filters": json.dumps(filters)}

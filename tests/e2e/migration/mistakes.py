@@ -25,7 +25,7 @@ def test_after_a_prune_back_refuses_and_the_volumes_are_held_again() -> None:
             site.docker("volume", "rm", "notes_notes")
 
 
-def test_back_releases_the_volumes_of_a_refused_switch() -> None:
+def test_back_releases_the_volumes_of_a_refused_switch_and_finish_names_the_remaining_holders() -> None:
     with migration_lab(workers=0, has_swarm=False) as site:
 
         def pyswarm(*arguments: str) -> str:
@@ -42,3 +42,13 @@ def test_back_releases_the_volumes_of_a_refused_switch() -> None:
         assert holders() == ["pyswarm-holds-notes_notes"]
         pyswarm("migrate", "back")
         assert (holders(), pyswarm("volume", "ls", "--quiet")) == ([], "")
+
+        pyswarm("node", "update", "--availability=active", "self")
+        pyswarm("migrate", "switch")
+        pyswarm("migrate", "back")
+        pyswarm("migrate", "switch")
+        # Like the holder of an anonymous volume that Docker has replaced since a switch borrowed it.
+        options = ("--name=pyswarm-holds-old", "--label=pyswarm.migrate.holder=true", "--volume=old:/data")
+        site.docker("create", *options, "localhost/pyswarm-migrate", "/bin/sleep")
+        assert "docker rm --force pyswarm-holds-old\n" in pyswarm("migrate", "finish", "--yes")
+        assert holders() == ["pyswarm-holds-old"]
