@@ -3,7 +3,7 @@
 `tls` builds credentials from a node's certificates. `server` builds a daemon's three kinds of listener. `access` reads
 the authorization rules from the proto files. `forward` forwards calls to the leader. `client` opens channels, and
 `calls` turns their failures back into `SwarmError`s. `core_calls` works around bugs in gRPC. The servicers themselves
-belong in the components.
+belong in the components; `lazy_service` loads one at its first call.
 """
 
 import os
