@@ -11,6 +11,7 @@ Entry points and desired state:
     updates.py            an update from the managers
     views.py              the views of the networks and the mesh, and how updates change them
     view_sync.py          passes updates to each component
+    on_demand.py          loads a component when the node first needs it
     view_file.py          persists the views across worker restarts
     backend_filter.py     hides backends on unreachable nodes from the components
     subnet_overlap.py     keeps a cluster network and a local network with overlapping subnets apart

@@ -18,7 +18,6 @@ from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, DataPath, Netwo
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.dns.controller import DnsController
 from pyswarm.worker.network.connected import ManualConnections
 from pyswarm.worker.network.container_links import (
     PROXY_LINK,
@@ -30,14 +29,13 @@ from pyswarm.worker.network.container_links import (
 )
 from pyswarm.worker.network.datapath.guard import Guard
 from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
-from pyswarm.worker.network.datapath.prober import DataPathProber
 from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
 from pyswarm.worker.network.health import network_conditions
 from pyswarm.worker.network.host_network import AttachOptions, NodeNetwork, Ports
 from pyswarm.worker.network.hostname_ports import redirect_ports_to
 from pyswarm.worker.network.kernel import dumps, namespaces
+from pyswarm.worker.network.on_demand import OnDemandDns, OnDemandOverlay, OnDemandProber
 from pyswarm.worker.network.overlay.layout import with_ipv6
-from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
 from pyswarm.worker.network.port_map import exempt_from_port_maps, map_ports
 from pyswarm.worker.network.socket_tables import has_connection, has_listener, listeners_of, read_listeners
@@ -68,10 +66,10 @@ class Networks:
         is_usable: asyncio.Event | None = None,
     ) -> None:
         self._host = NodeNetwork.of_node(paths, settings, data_path, has_tasks=is_in_cluster)
-        self._overlay = Overlay(paths, data_path)
-        self._dns = DnsController(paths, DnsDefaults(settings.dns, settings.dns_search))
+        self._overlay = OnDemandOverlay(paths, data_path)
+        self._dns = OnDemandDns(paths, DnsDefaults(settings.dns, settings.dns_search))
         self._guard = Guard(data_path)
-        self._prober = DataPathProber(
+        self._prober = OnDemandProber(
             paths, data_path, on_reached=self._host.set_reached, on_unreachable=self._set_unreachable
         )
         self._file = ViewFile(paths.network_views_file)
@@ -143,16 +141,18 @@ class Networks:
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
         shadowed = shadowed_port_problems(self.standalone.by_id.values(), self.views.mesh.shares.values())
-        return (*self._view_sync.problems(), *self._host.problems(), *shadowed, *self._prober.problems())
+        probed = self._prober.loaded.problems() if self._prober.loaded is not None else ()
+        return (*self._view_sync.problems(), *self._host.problems(), *shadowed, *probed)
 
     def conditions(self) -> tuple[NodeCondition, ...]:
         """Return NetworkUnavailable while a part of the network cannot be set up or restored, or no peer answers.
 
         Does no I/O. A single failed attempt is enough, so the caller debounces the result.
         """
-        parts = (self._guard, self._overlay, self._host, self._dns)
-        repairs = (failure for part in parts for failure in part.failures.current())
-        return network_conditions([*self._view_sync.failures(), *repairs, *self._prober.isolation()])
+        parts = (self._guard, self._overlay.loaded, self._host, self._dns.loaded)
+        repairs = (failure for part in parts if part is not None for failure in part.failures.current())
+        isolation = self._prober.loaded.isolation() if self._prober.loaded is not None else ()
+        return network_conditions([*self._view_sync.failures(), *repairs, *isolation])
 
     # -- containers
 
@@ -219,7 +219,7 @@ class Networks:
                     link=link_name(number),
                     addresses=with_ipv6(endpoint.address, networks[number]),
                 )
-            await self._overlay.attach(
+            await self._overlay.load().attach(
                 request.id,
                 attached.namespace,
                 network_id=endpoint.network_id,
@@ -235,7 +235,7 @@ class Networks:
                 link=options.link,
                 link_address=attached.address,
             )
-        await self._dns.register_client(
+        await self._dns.load().register_client(
             request.id,
             attached.namespace,
             address=first_address,
@@ -249,7 +249,7 @@ class Networks:
     ) -> None:
         self._settings_of(endpoint)  # raises until the network is usable
         namespace = Path(joined.namespace)
-        await self._overlay.attach(
+        await self._overlay.load().attach(
             request.id, namespace, network_id=endpoint.network_id, address=endpoint.address, link=PROXY_LINK
         )
         if not request.is_proxy:

@@ -5,10 +5,10 @@ node's description, which is sent when a session opens.
 """
 
 import asyncio
+import os
 import platform
 import shlex
 import subprocess
-import tempfile
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -145,7 +145,7 @@ def _run_command(command: Sequence[str]) -> str:
     program = shlex.quote(command[0])
     log.warning("rebooting at the managers' request", program=program)
     # Not a pipe, which a background process of the command would keep open.
-    with tempfile.TemporaryFile() as output:
+    with open(os.memfd_create("reboot-output"), "r+b") as output:
         try:
             status = subprocess.call(
                 command,

@@ -95,8 +95,10 @@ def _resolve(text: str) -> str:
     host = text.rpartition(":")[0] if text.count(":") == 1 or "]:" in text else text
     if not host:
         return ""
+    name = host.strip("[]")
     try:
-        results = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_DGRAM)
+        # A str would load the idna codec, which an ASCII name does not need.
+        results = socket.getaddrinfo(name.encode() if name.isascii() else name, None, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError) as error:
         log.warning("failed to resolve the data path address", name=host, reason=str(error))
         return ""

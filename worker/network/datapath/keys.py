@@ -2,12 +2,11 @@
 
 import base64
 import os
-import tempfile
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from pyswarm.common.atomic_file import sync_directory
+from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
 from pyswarm.common.log import get_logger
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.paths import NodePaths
@@ -40,12 +39,12 @@ def public_key(private: bytes) -> str:
 def _create(file: Path) -> None:
     file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     # The file is private from its creation. If two threads generate a key, the first one wins.
-    with tempfile.NamedTemporaryFile(dir=file.parent, prefix=f"{file.name}.") as temporary:
-        temporary.write(X25519PrivateKey.generate().private_bytes_raw())
-        temporary.flush()
-        os.fsync(temporary.fileno())
-        try:
-            os.link(temporary.name, file)
-        except FileExistsError:
-            return
+    temporary = file.with_name(f"{file.name}.{os.urandom(8).hex()}")
+    atomic_write(temporary, X25519PrivateKey.generate().private_bytes_raw(), sync=Sync.CONTENT, mode=0o600)
+    try:
+        os.link(temporary, file)
+    except FileExistsError:
+        return
+    finally:
+        temporary.unlink()
     sync_directory(file.parent)

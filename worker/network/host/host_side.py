@@ -34,7 +34,7 @@ from pyswarm.worker.network.host.ports import Port, PortTargets, opened, table_o
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
 from pyswarm.worker.network.kernel import dumps
 from pyswarm.worker.network.kernel.nft_monitor import MonitoredPacketFilter
-from pyswarm.worker.network.mesh.mesh import Mesh
+from pyswarm.worker.network.mesh.on_demand import OnDemandMesh
 from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
 from pyswarm.worker.network.periodic_repair import log_restored, run_all
 from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
@@ -45,6 +45,7 @@ from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.local_bridges.local_bridges import LocalBridges
+    from pyswarm.worker.network.mesh.mesh import Mesh
 
 _NO_PORTS: PortTargets = frozenset()
 _BRIDGE_TABLES = (*map(table_of, FAMILIES), *isolation.TABLES)
@@ -114,16 +115,7 @@ class HostSide:
             node_address=settings.data_path.address,
         )
         self._flows = TrackedFlows()
-        self.mesh = Mesh(
-            self._filter,
-            self._flows,
-            self._rules.open_ports,
-            data_path=settings.data_path,
-            mark=settings.mark,
-            subnets=self._subnets,
-            publishes_ipv6=settings.publishes_ipv6,
-            observe_forwarding=self._firewall.observe_forwarding,
-        )
+        self.mesh = OnDemandMesh(self._create_mesh)
         self.host_access = HostAccess(self._filter, self._flows, self._firewall)
         self._settings = settings
         self._local_bridges: LocalBridges | None = None
@@ -302,6 +294,20 @@ class HostSide:
             self._local_bridges.close()
         for part in (self.mesh, self._flows, self.bridge, self._firewall, self._filter):
             part.close()
+
+    def _create_mesh(self) -> "Mesh":
+        from pyswarm.worker.network.mesh.mesh import Mesh
+
+        return Mesh(
+            self._filter,
+            self._flows,
+            self._rules.open_ports,
+            data_path=self._settings.data_path,
+            mark=self._settings.mark,
+            subnets=self._subnets,
+            publishes_ipv6=self._settings.publishes_ipv6,
+            observe_forwarding=self._firewall.observe_forwarding,
+        )
 
     def _ensure_ipv6_gateway(self) -> None:
         self.bridge.ensure_ipv6()
