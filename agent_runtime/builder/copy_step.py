@@ -12,9 +12,9 @@ from pyswarm.agent_runtime.builder.files.copying import copy, is_archive, make_d
 from pyswarm.agent_runtime.builder.files.selection import Selection, digest_of, select_files
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, Tree, opened, overlay
 from pyswarm.agent_runtime.builder.plan.steps import Copy, Directory, Source
+from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
-from pyswarm.agent_runtime.image.layers.layer_store import decompressed
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.agent_runtime.kernel.trees import closing_descriptor

@@ -21,8 +21,8 @@ from pyswarm.agent_runtime.container.mounts.root_view import view_of_files, view
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.image.content import disk_error
+from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import CopyOptions, extract
-from pyswarm.agent_runtime.image.layers.layer_store import decompressed
 from pyswarm.agent_runtime.image.layers.pack_files import pack
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.kernel import numbers as n

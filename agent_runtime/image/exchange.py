@@ -15,8 +15,9 @@ from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, disk_error
 from pyswarm.agent_runtime.image.downloads import ActiveDownloads, ImageDocuments
-from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, check_diff_id, diff_id_of
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
+from pyswarm.agent_runtime.image.layers.staged_layer import check_diff_id, diff_id_of
 from pyswarm.agent_runtime.image.layers.tar_reader import STREAM_BYTES_MAX
 from pyswarm.agent_runtime.image.manifest import chain_ids, diff_ids, digest_of, follow_indexes, read_manifest
 from pyswarm.agent_runtime.image.spool import KEEPALIVE_SECONDS, Spool

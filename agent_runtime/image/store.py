@@ -3,55 +3,46 @@
 An image's id is the digest of its config; names point to manifests (`references.py`). A pull or load writes blobs and
 layers first and the name last. If it is killed at any point, it leaves at most unreferenced blobs and layers. Those are
 garbage-collected at the next removal, or when a later pull or load finds the disk full.
+
+The code for registries, peers and archives is imported on first use, to keep an idle daemon small.
 """
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager, closing
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.image.archive import load as archive
-from pyswarm.agent_runtime.image.archive.save import rechunked, save_images
+from pyswarm.agent_runtime.image.archive import LOAD_PREFIX
 from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
 from pyswarm.agent_runtime.image.gc.holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.in_use import ImageInUse
-from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
-from pyswarm.agent_runtime.image.manifest import chain_ids, digest_of
-from pyswarm.agent_runtime.image.registry import inspect
-from pyswarm.agent_runtime.image.registry.client import Registry
-from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login, callers_login, node_login
-from pyswarm.agent_runtime.image.registry.mirrors import Mirror, Mirrors
-from pyswarm.agent_runtime.image.registry.pull import KeyedLocks, Progress, Puller
-from pyswarm.agent_runtime.image.registry.push import Pusher, PushResult, Report
-from pyswarm.agent_runtime.image.registry.retries import StatusCallback
-from pyswarm.agent_runtime.image.registry.shared_progress import SharedProgress
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, remove_partial
+from pyswarm.agent_runtime.image.manifest import chain_ids
+from pyswarm.agent_runtime.image.registry.shared_progress import Progress, SharedProgress
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.writer import ImageWriter, image_name
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.common.log import get_logger
+from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
     InvalidReference,
-    NotFound,
-    Reason,
     ResourceExhausted,
 )
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
+    from pyswarm.agent_runtime.image.downloads import ActiveDownloads
     from pyswarm.agent_runtime.image.exchange import Exchange
-
-log = get_logger(__name__)
-
-T = TypeVar("T")
+    from pyswarm.agent_runtime.image.registry.push import PushResult, Report
+    from pyswarm.agent_runtime.image.registry.remote import Registries
 
 
 class ImageStore:
@@ -66,18 +57,18 @@ class ImageStore:
         mirrors: Sequence[str] = (),
     ) -> None:
         """`logins`: the file with the node's logins at registries. `mirrors`: the URLs of Docker Hub's mirrors."""
-        self._mirrors = Mirrors(mirrors)
-        self._remote_images = inspect.RemoteImages()
+        self._mirrors = mirrors
         self._web = web or HttpTransport()
         self._logins = logins
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        archive.clear_leftovers(directory)
+        # Left by interrupted loads.
+        for path in directory.glob(f"{LOAD_PREFIX}*"):
+            remove_partial(path)
         self._content = ContentStore(directory / "content")
         self._layers = LayerStore(directory / "layers")
         self._catalogue = Catalogue(directory, self._content, self._layers)
         self._references = self._catalogue.references
-        self._puller = Puller(self._content, self._layers, self._catalogue.is_complete, self._catalogue.has_recipes)
         # One pull per reference at a time, so that a second one reuses the result of the first.
         self._pull_locks = KeyedLocks()
         self._pull_progress = SharedProgress()
@@ -103,10 +94,24 @@ class ImageStore:
             self._content,
             self._layers,
             self._catalogue,
-            self._puller.downloads,
+            self._downloads,
             self._gc_paused,
             partial(self.load, for_cluster=True),
         )
+
+    @cached_property
+    def _registries(self) -> "Registries":
+        from pyswarm.agent_runtime.image.registry.remote import Registries
+
+        return Registries(
+            self._content, self._layers, self._catalogue, self._downloads, self._web, self._logins, self._mirrors
+        )
+
+    @cached_property
+    def _downloads(self) -> "ActiveDownloads":
+        from pyswarm.agent_runtime.image.downloads import ActiveDownloads
+
+        return ActiveDownloads()
 
     # Reading
 
@@ -133,6 +138,8 @@ class ImageStore:
 
         Raises NotFound, also for a layer that an earlier version unpacked, and WrongDigest for a damaged layer.
         """
+        from pyswarm.agent_runtime.image.archive.save import rechunked, save_images
+
         async with self._gc_paused():
             with closing(rechunked(save_images(self._catalogue, self._layers, references))) as chunks:
                 while chunk := await run_to_completion(partial(next, chunks, b"")):
@@ -170,7 +177,7 @@ class ImageStore:
         platform: str,
     ) -> LocalImage:
         for_task = bool(ref.digest) and not with_recipes
-        async with self._adding_image(), self._pull_locks[str(ref)]:
+        async with self._adding_image(), self._pull_locks.holding([str(ref)]):
             digest = self._references.get(str(ref)) if ref.digest and not platform else None
             if digest is not None and not self._is_present(digest, with_recipes):
                 digest = None
@@ -183,10 +190,9 @@ class ImageStore:
                 def report_status(status: str) -> None:
                     progress(pb.PullProgress(status=status))
 
-                pull = partial(
-                    self._puller.pull, ref=ref, progress=progress, with_recipes=with_recipes, platform=platform
+                pulled = await self._registries.pull(
+                    ref, progress, login, with_recipes=with_recipes, platform=platform, on_status=report_status
                 )
-                pulled = await self._read_remote(ref, pull, login, report_status)
                 digest = pulled.digest
                 self._references.assign_names([str(ref)], digest, for_task=for_task)
                 self._references.origins.add(
@@ -199,9 +205,9 @@ class ImageStore:
         lasts until the next garbage collection. Raises as `pull` does.
         """
         ref = parse_reference(reference)
-        pull = partial(self._puller.pull, ref=ref, progress=progress, with_recipes=True, platform=platform)
         async with self._adding_image():
-            return self._catalogue.image((await self._read_remote(ref, pull, login)).digest)
+            pulled = await self._registries.pull(ref, progress, login, with_recipes=True, platform=platform)
+            return self._catalogue.image(pulled.digest)
 
     async def pull_copy(self, reference: str, progress: Progress, login: pb.RegistryLogin) -> LocalImage:
         """Pull an image for a caller who may neither move this node's tags nor read its other images by digest.
@@ -209,9 +215,8 @@ class ImageStore:
         The registry is always contacted, and the image is stored as NAME:TAG@DIGEST. Raises as `pull` does.
         """
         ref = parse_reference(reference)
-        pull = partial(self._puller.pull, ref=ref, progress=progress, with_recipes=True, platform="")
         async with self._adding_image():
-            pulled = await self._read_remote(ref, pull, login)
+            pulled = await self._registries.pull(ref, progress, login, with_recipes=True, platform="")
             self._references.assign_names(
                 [str(replace(ref, digest=pulled.resolved_digest))], pulled.digest, for_task=True
             )
@@ -236,71 +241,31 @@ class ImageStore:
         ref = parse_reference(reference)
         if ref.digest:
             return ref.digest
-        return await self._read_remote(ref, partial(inspect.resolve_tag, ref=ref), login, is_lookup=True)
+        return await self._registries.resolve_tag(ref, login)
 
     async def describe_remote(self, reference: str, login: pb.RegistryLogin) -> pb.RemoteImage:
         """Describe the image with this name in its registry. Raises the same errors as `resolve_digest`."""
-        ref = parse_reference(reference)
-        return await self._read_remote(ref, partial(self._remote_images.describe, ref=ref), login, is_lookup=True)
+        return await self._registries.describe(parse_reference(reference), login)
 
     async def remote_tags(self, reference: str, login: pb.RegistryLogin) -> list[str]:
         """Return the tags of a reference's repository. Raises as `resolve_digest` does."""
-        ref = parse_reference(reference)
-        return await self._read_remote(ref, partial(inspect.tags, ref=ref), login)
+        return await self._registries.tags(parse_reference(reference), login)
 
     async def check_in_registry(self, reference: str) -> None:
         """Raise NotFound unless a registry has REPOSITORY@DIGEST; also PermissionDenied, Unavailable."""
-        ref = parse_reference(reference)
-        await self._read_remote(ref, lambda registry: registry.check_manifest_exists(ref.digest))
+        await self._registries.check_manifest_exists(parse_reference(reference))
 
     async def check_login(self, registry: str, login: str) -> None:
         """Raise PermissionDenied if a registry rejects a login (`user:password` in base64); also Unavailable."""
-        async with Registry(ImageReference(registry, ""), self._web, login=Login(login)) as client:
-            await client.check_login()
-
-    async def _read_remote(
-        self,
-        ref: ImageReference,
-        read: Callable[[Registry], Awaitable[T]],
-        login: pb.RegistryLogin | None = None,
-        on_status: StatusCallback = log.info,
-        *,
-        is_lookup: bool = False,
-    ) -> T:
-        """Run `read` on the mirrors of a reference's registry and on the registry itself, until it succeeds."""
-
-        async def read_from(mirror: Mirror | None) -> T:
-            if mirror is None:
-                registry = await self._registry(ref, on_status, login=login)
-            else:
-                # The caller's login is for the registry. A mirror only gets what the node has stored for its host.
-                registry = Registry(ref, self._web, login=await node_login(mirror.host, self._logins), mirror=mirror)
-            async with registry:
-                return await read(registry)
-
-        return await self._mirrors.first_success(ref, read_from, is_lookup=is_lookup)
-
-    async def _registry(
-        self,
-        ref: ImageReference,
-        on_status: StatusCallback = log.info,
-        *,
-        pull_scopes: Iterable[str] = (),
-        login: pb.RegistryLogin | None = None,
-        is_push: bool = False,
-    ) -> Registry:
-        credentials = callers_login(login)
-        if credentials == ANONYMOUS:
-            credentials = await node_login(ref.registry, self._logins)
-        return Registry(
-            ref, self._web, login=credentials, on_status=on_status, pull_scopes=tuple(pull_scopes), is_push=is_push
-        )
+        await self._registries.check_login(registry, login)
 
     async def load(self, chunks: AsyncIterator[bytes], *, for_cluster: bool = False) -> list[LocalImage]:
         """Load the images from a `docker save` or OCI layout archive. With `for_cluster`, they get no names.
 
         Raises InvalidArgument, BadLayer, WrongDigest, ResourceExhausted; images before the faulty one are kept.
         """
+        from pyswarm.agent_runtime.image.archive import load as archive
+
         loaded = []
         async with self._adding_image(), archive.unpacked(chunks, self._directory) as directory:
             for saved in await run_to_completion(partial(archive.images, directory)):
@@ -319,12 +284,12 @@ class ImageStore:
     async def push(
         self,
         image: str,
-        report: Report,
+        report: "Report",
         *,
         all_tags: bool = False,
         compression: str = "gzip",
         login: pb.RegistryLogin | None = None,
-    ) -> list[PushResult]:
+    ) -> list["PushResult"]:
         """Push an image, or all images of a repository, to the registry in its name.
 
         Afterwards the name points to the manifest that the registry has. Raises InvalidReference, NotFound,
@@ -339,31 +304,9 @@ class ImageStore:
             raise InvalidArgument(f"layers cannot be compressed with {compression}", remedy="Use gzip or zstd.")
         names = self._references.tagged(reference.name) if all_tags else (str(reference),)
         async with self._gc_paused():
-            return [await self._push(name, compression, report, login) for name in names or (str(reference),)]
-
-    async def _push(self, name: str, compression: str, report: Report, login: pb.RegistryLogin | None) -> PushResult:
-        target = parse_reference(name)
-        old_digest = self._references.get(self._catalogue.pinned(name) or name)
-        if old_digest is None:
-            raise NotFound(
-                f"no such image on this node: {target.familiar}",
-                remedy=f"Tag an image with this name first: `pyswarm image tag IMAGE {target.familiar}`.",
-                reason=Reason.IMAGE_NOT_FOUND,
-            )
-
-        async def connect(ref: ImageReference, *, pull_scopes: Iterable[str] = ()) -> Registry:
-            # Layers may be fetched from other registries, which must not see the caller's login.
-            return await self._registry(
-                ref, pull_scopes=pull_scopes, login=login if ref.registry == target.registry else None, is_push=True
-            )
-
-        manifest = await Pusher(self._catalogue, self._layers, connect).push(target, old_digest, compression, report)
-        digest = digest_of(manifest)
-        if digest != old_digest:
-            await run_to_completion(partial(self._content.put, manifest))
-            self._references.assign_names([name], digest)
-        self._references.origins.add(digest, f"{target.name}@{digest}")
-        return PushResult(target.tag, digest, len(manifest), old_digest)
+            return [
+                await self._registries.push(name, compression, report, login) for name in names or (str(reference),)
+            ]
 
     async def tag(self, source: str, target: str) -> None:
         """Add a name to an image. If another image has that name, it loses it.

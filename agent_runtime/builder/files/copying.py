@@ -13,6 +13,7 @@ from typing import IO
 from pyswarm.agent_runtime.builder.files.selection import Item, Selection
 from pyswarm.agent_runtime.builder.files.trees import IN_ROOT
 from pyswarm.agent_runtime.bundle import users
+from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.file_ops import (
     NEW_FILE,
     change_mode,
@@ -21,7 +22,6 @@ from pyswarm.agent_runtime.image.layers.file_ops import (
     is_directory,
     make_directory,
 )
-from pyswarm.agent_runtime.image.layers.layer_store import decompressed
 from pyswarm.agent_runtime.image.layers.pack_layer import is_kept_attribute
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer, DirectoryCursor, EntryLocation, parts_of
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links, read_file

@@ -23,8 +23,8 @@ from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, IN_ROOT, Tree, 
 from pyswarm.agent_runtime.builder.plan import git_login
 from pyswarm.agent_runtime.builder.session import BuildSession, ClientRequest
 from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
+from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
-from pyswarm.agent_runtime.image.layers.layer_store import decompressed
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport

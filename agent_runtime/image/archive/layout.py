@@ -4,7 +4,6 @@ It is an OCI layout with Docker's `manifest.json` beside it. Layers are plain ta
 and its size is known before it is reassembled.
 """
 
-import tarfile
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct, json
@@ -81,20 +80,6 @@ def manifest_of(config: str, config_size: int, layers: Sequence[tuple[str, int, 
             ],
         }
     )
-
-
-def header_of(file: ArchiveFile) -> bytes:
-    """Return a file's tar header. It has no timestamp, so identical images give identical archives."""
-    entry = tarfile.TarInfo(file.name)
-    entry.size, entry.mode = file.size, 0o644
-    return entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
-
-
-def padding_of(file: ArchiveFile) -> bytes:
-    return bytes(-file.size % tarfile.BLOCKSIZE)
-
-
-END = bytes(2 * tarfile.BLOCKSIZE)
 
 
 def _document(name: str, content: object) -> ArchiveFile:

@@ -12,10 +12,12 @@ from typing import Any
 
 from msgspec import Struct
 
+from pyswarm.agent_runtime.image.archive import LOAD_PREFIX
 from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, disk_error
+from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
-from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, decompressed, remove_partial
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, remove_partial
 from pyswarm.agent_runtime.image.manifest import (
     chain_ids,
     check_digest,
@@ -29,7 +31,6 @@ from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.errors import InvalidArgument
 
 REFERENCE_ANNOTATIONS = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
-_PREFIX = "load-"
 _REMEDY = "Use an archive from `docker save` or an OCI tool."
 
 
@@ -47,7 +48,7 @@ class SavedImage(Struct, frozen=True):
 @asynccontextmanager
 async def unpacked(chunks: AsyncIterator[bytes], parent: Path) -> AsyncIterator[Path]:
     """Receive an archive and yield a directory with its content, which is removed afterwards."""
-    directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
+    directory = Path(tempfile.mkdtemp(prefix=LOAD_PREFIX, dir=parent))
     try:
         file, content = directory / "archive.tar", directory / "content"
         content.mkdir()
@@ -61,12 +62,6 @@ async def unpacked(chunks: AsyncIterator[bytes], parent: Path) -> AsyncIterator[
         file.unlink()
         yield content
     finally:
-        remove_partial(directory)
-
-
-def clear_leftovers(parent: Path) -> None:
-    """Remove the temporary files of interrupted loads."""
-    for directory in parent.glob(f"{_PREFIX}*"):
         remove_partial(directory)
 
 

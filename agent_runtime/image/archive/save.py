@@ -1,14 +1,16 @@
 """`image save`: stream images as an archive, reassembling their layers. `layout.py` defines the archive's contents."""
 
+import tarfile
 from collections.abc import Generator, Iterable, Iterator, Sequence
 
-from pyswarm.agent_runtime.image.archive.layout import END, ImageToSave, files_of, header_of, padding_of
+from pyswarm.agent_runtime.image.archive.layout import ArchiveFile, ImageToSave, files_of
 from pyswarm.agent_runtime.image.catalogue import Catalogue
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidReference
 
 _CHUNK_BYTES = 1 << 20
+_END = bytes(2 * tarfile.BLOCKSIZE)
 
 
 def save_images(catalogue: Catalogue, layers: LayerStore, references: Sequence[str]) -> Iterator[bytes]:
@@ -26,13 +28,13 @@ def save_images(catalogue: Catalogue, layers: LayerStore, references: Sequence[s
         chains.update(zip(info.diff_ids, info.chains, strict=True))
         sizes.update({diff_id: layers.recipes.sizes(diff_id)[0] for diff_id in info.diff_ids})
     for file in files_of(images, sizes):
-        yield header_of(file)
+        yield _header_of(file)
         if file.diff_id:
             yield from layers.archive(chains[file.diff_id], file.diff_id)
         else:
             yield file.content
-        yield padding_of(file)
-    yield END
+        yield _padding_of(file)
+    yield _END
 
 
 def _images_of(catalogue: Catalogue, name_or_id: str) -> Iterator[tuple[str, str]]:
@@ -50,6 +52,17 @@ def _images_of(catalogue: Catalogue, name_or_id: str) -> Iterator[tuple[str, str
     name, at, _ = stored_name.partition("@")
     # An image pulled by digest alone has no tag to be saved with.
     yield digest, name if not at or ":" in name.rpartition("/")[2] else ""
+
+
+def _header_of(file: ArchiveFile) -> bytes:
+    """Return a file's tar header. It has no timestamp, so identical images give identical archives."""
+    entry = tarfile.TarInfo(file.name)
+    entry.size, entry.mode = file.size, 0o644
+    return entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
+
+
+def _padding_of(file: ArchiveFile) -> bytes:
+    return bytes(-file.size % tarfile.BLOCKSIZE)
 
 
 def rechunked(parts: Iterable[bytes]) -> Generator[bytes]:

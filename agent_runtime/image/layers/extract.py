@@ -3,7 +3,7 @@
 Files copied into a container are extracted the same way, but without whiteouts.
 
 Every path is resolved through `safe_paths.py`, so that `..`, absolute paths, symlinks that point outside and symlinks
-that replace directories cannot touch anything else. `tar_reader.py` reads the archive; `layer_store.py` hashes and
+that replace directories cannot touch anything else. `tar_reader.py` reads the archive; `staged_layer.py` hashes and
 decompresses it.
 """
 

@@ -1,8 +1,4 @@
-"""Stands in for aiohttp, which takes 5 MiB, and imports it when one of its names is first read.
-
-Only the library is deferred, not the registry client: after an upgrade on disk, a running daemon would otherwise load
-the client of another release.
-"""
+"""Stands in for aiohttp, which takes 5 MiB, and imports it when one of its names is first read."""
 
 import ssl
 import threading

@@ -68,6 +68,7 @@ class Puller:
         self,
         content: ContentStore,
         layers: LayerStore,
+        downloads: ActiveDownloads,
         is_complete: Callable[[str], bool],
         has_recipes: Callable[[str], bool],
     ) -> None:
@@ -76,7 +77,7 @@ class Puller:
         self._is_complete = is_complete
         self._has_recipes = has_recipes
         self._config_locks = KeyedLocks()
-        self.downloads = ActiveDownloads()
+        self._downloads = downloads
 
     async def pull(
         self, registry: Registry, ref: ImageReference, progress: Progress, *, with_recipes: bool, platform: str = ""
@@ -93,7 +94,7 @@ class Puller:
         top_digest = indexes[0][0] if indexes else digest
         if not self._is_complete(digest) or (with_recipes and not self._has_recipes(digest)):
             documents = await self._fetch_documents(registry, ref, [index for _, index in indexes], data)
-            with self.downloads.image(top_digest, documents):
+            with self._downloads.image(top_digest, documents):
                 await self._fetch(registry, ref, documents, progress, with_recipes)
                 await asyncio.to_thread(self._content.put, data)
         return PullResult(digest, top_digest, tuple(index_digest for index_digest, _ in indexes[1:]))
@@ -161,7 +162,7 @@ class Puller:
                 try:
                     async with slots:
                         path = self._content.temporary_path()
-                        spool = cleanup.enter_context(self.downloads.layer(diff_id, transfer, path))
+                        spool = cleanup.enter_context(self._downloads.layer(diff_id, transfer, path))
                         await _download(registry, descriptors[position], spool, partial(report, position))
                         transfer.note_unpacking()
                         report(position, pb.PullProgress(status="Extracting", layer=_short_id(descriptors[position])))
@@ -177,7 +178,7 @@ class Puller:
                     await run_to_completion(staged.erase, takes_long=True)
 
         async def layer(position: int) -> None:
-            transfers, chain, is_new = self.downloads.transfers, chains[position], False
+            transfers, chain, is_new = self._downloads.transfers, chains[position], False
             while not is_new:
                 updates = transfers.wait_for_turn(chain, ref.registry, partial(is_stored, position))
                 async with aclosing(updates):

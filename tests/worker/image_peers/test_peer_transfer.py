@@ -19,7 +19,7 @@ from lib.ports import free_port
 from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image import transfers
-from pyswarm.agent_runtime.image.layers import layer_store
+from pyswarm.agent_runtime.image.layers import staged_layer
 from pyswarm.agent_runtime.image.manifest import Descriptor
 from pyswarm.agent_runtime.image.registry.client import Registry
 from pyswarm.proto.errors import NotFound, OutOfSequence, PermissionDenied, ResourceExhausted, Unreachable
@@ -142,14 +142,14 @@ async def test_a_layer_is_forwarded_while_it_downloads_and_a_failure_reaches_its
 async def test_a_reader_that_comes_during_the_extraction_gets_the_layer_once_it_is_stored(
     node: Nodes, registry: FaultyRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    is_extracted, may_commit, commit = threading.Event(), threading.Event(), layer_store.StagedLayer.commit
+    is_extracted, may_commit, commit = threading.Event(), threading.Event(), staged_layer.StagedLayer.commit
 
     def commit_later(*arguments: Any) -> None:
         is_extracted.set()
         assert may_commit.wait(TIMEOUT_SECONDS)
         commit(*arguments)
 
-    monkeypatch.setattr(layer_store.StagedLayer, "commit", commit_later)
+    monkeypatch.setattr(staged_layer.StagedLayer, "commit", commit_later)
     a = await node("a")
     pulling = asyncio.create_task(fetch(a, registry))
     assert await asyncio.to_thread(is_extracted.wait, TIMEOUT_SECONDS)
@@ -257,7 +257,7 @@ async def test_nothing_of_a_wrong_layer_is_unpacked(
         yield pb.LayerChunk(data=zstandard.compress(layer_tar(entry("large", bytes(1 << 20)))), is_last=True)
 
     monkeypatch.setattr(bad_source.store.exchange, "read_layer", small)
-    monkeypatch.setattr(layer_store, "extract", lambda *what, **_: unpacked.append(what))
+    monkeypatch.setattr(staged_layer, "extract", lambda *what, **_: unpacked.append(what))
     registry.login = "bWU6c2VjcmV0"
     with pytest.raises(PermissionDenied, match="liar: wrong-digest"):
         await fetch(reader, registry, bad_source)

@@ -17,7 +17,7 @@ from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.agent_runtime.image import transfers
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
-from pyswarm.agent_runtime.image.layers.layer_store import StagedLayer
+from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
 from pyswarm.agent_runtime.image.manifest import Descriptor
 from pyswarm.agent_runtime.image.registry.client import Registry
 from pyswarm.agent_runtime.image.registry.pull import Puller

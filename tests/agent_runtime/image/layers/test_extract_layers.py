@@ -18,8 +18,9 @@ from lib.images.oci_images import digest_of, entry, folder, hard_link, layer_tar
 from pyswarm.agent_runtime.image.layers import tar_reader
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.file_ops import change_mode
-from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, diff_id_of
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.layers.safe_paths import DEPTH_MAX, BadLayer
+from pyswarm.agent_runtime.image.layers.staged_layer import diff_id_of
 from pyswarm.agent_runtime.kernel import mounts
 
 Member = tuple[tarfile.TarInfo, bytes]

@@ -25,7 +25,7 @@ LARGE = os.urandom(3_000_000)
 
 def given_back(folder: Path, tar: bytes) -> bytes:
     """Unpack an archive and put it together again."""
-    (folder / "blob").write_bytes(gzip.compress(tar, 1))
+    (folder / "blob").write_bytes(gzip.compress(tar, 0))
     store = LayerStore(folder / "layers")
     store.unpack(folder / "blob", digest_of(tar), digest_of(tar))
     assert len(os.listdir(folder / "layers")) == 1, "no temporary directory is left"

@@ -17,7 +17,7 @@ from lib.images.oci_images import digest_of, entry, layer_tar, make_image
 from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image.content import WrongDigest
-from pyswarm.agent_runtime.image.layers.layer_store import StagedLayer
+from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
 from pyswarm.agent_runtime.image.registry import retries, transport
 from pyswarm.agent_runtime.image.registry.pull import MAX_CONCURRENT_DOWNLOADS
 from pyswarm.agent_runtime.image.registry.transport import uses_plain_http
