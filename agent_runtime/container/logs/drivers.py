@@ -3,32 +3,21 @@
 import asyncio
 import os
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import quote_plus
 
-from pyswarm.agent_runtime.bundle.build import argv_of
 from pyswarm.agent_runtime.container.logs.file import MAX_CHUNK_BYTES, ContainerLog
-from pyswarm.agent_runtime.container.logs.fluentd import FluentdSink
-from pyswarm.agent_runtime.container.logs.gelf import GelfSink
-from pyswarm.agent_runtime.container.logs.journal import JournalSink, field_name
-from pyswarm.agent_runtime.container.logs.relay import Relay, Sink
-from pyswarm.agent_runtime.container.logs.syslog import SyslogSink
+from pyswarm.agent_runtime.container.logs.relay import Relay
 from pyswarm.agent_runtime.container.logs.taps import Taps
 from pyswarm.agent_runtime.container.record import ContainerRecord, copy_of
 from pyswarm.common.specs.log_settings import (
-    FLUENTD,
-    GELF,
-    JOURNALD,
     JSON_FILE,
+    NONE,
     READABLE,
-    SYSLOG,
     LogSettings,
     log_settings,
-    tag_of,
     with_defaults,
 )
-from pyswarm.common.values.container_name import container_name
 from pyswarm.common.values.patterns import name_matches
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -82,16 +71,11 @@ def target_for(
     settings = settings_of(record.config)
     if settings.driver in READABLE:
         return _files(settings, directory, tasks)
-    tag = tag_of(
-        settings.tag,
-        container_id=record.id,
-        name=container_name(record.id, record.config),
-        image_id=record.created.image_id,
-        image=record.config.image,
-    )
-    sink = _sink(record, settings, tag)
-    if sink is None:
+    if settings.driver == NONE:
         return DiscardTarget()
+    from pyswarm.agent_runtime.container.logs.sinks import sink_for  # most nodes have no remote log driver
+
+    sink = sink_for(record, settings, _extra_attributes(record, settings))
     return Relay(record.id, sink, settings, tasks, _files(settings, directory, tasks) if settings.is_readable else None)
 
 
@@ -103,24 +87,6 @@ def _files(settings: LogSettings, directory: Path, tasks: asyncio.TaskGroup) -> 
         line_overhead_bytes=settings.line_overhead_bytes,
         compression_tasks=tasks if settings.compresses_rotated_files else None,
     )
-
-
-def _sink(record: ContainerRecord, settings: LogSettings, tag: str) -> Sink | None:
-    if settings.driver == SYSLOG:
-        return SyslogSink(settings, tag)
-    if settings.driver == JOURNALD:
-        return JournalSink(_journal_fields(record, settings, tag))
-    if settings.driver == GELF:
-        return GelfSink(settings, _gelf_fields(record, settings, tag))
-    if settings.driver == FLUENTD:
-        identity = {"container_id": record.id, "container_name": f"/{container_name(record.id, record.config)}"}
-        return FluentdSink(settings, tag, {**_extra_attributes(record, settings), **identity})
-    if settings.splunk is not None:
-        # Imported lazily, so that an idle runtime does not load a second HTTP library.
-        from pyswarm.agent_runtime.container.logs.splunk import SplunkSink
-
-        return SplunkSink(settings.splunk, tag, _extra_attributes(record, settings))
-    return None
 
 
 def details_of(record: ContainerRecord) -> str:
@@ -137,29 +103,3 @@ def _extra_attributes(record: ContainerRecord, settings: LogSettings) -> dict[st
 
 def _selected(values: Mapping[str, str], names: Sequence[str], regex: str) -> dict[str, str]:
     return {name: value for name, value in values.items() if name in names or (regex and name_matches(regex, name))}
-
-
-def _journal_fields(record: ContainerRecord, settings: LogSettings, tag: str) -> dict[str, str]:
-    return {
-        **{field_name(name): value for name, value in _extra_attributes(record, settings).items() if field_name(name)},
-        "CONTAINER_ID": record.id[:12],
-        "CONTAINER_ID_FULL": record.id,
-        "CONTAINER_NAME": container_name(record.id, record.config),
-        "CONTAINER_TAG": tag,
-        "SYSLOG_IDENTIFIER": tag,
-        "IMAGE_NAME": record.config.image,
-    }
-
-
-def _gelf_fields(record: ContainerRecord, settings: LogSettings, tag: str) -> dict[str, object]:
-    attributes = _extra_attributes(record, settings).items()
-    return {
-        **{name if name.startswith("_") else f"_{name}": value for name, value in attributes},
-        "_container_id": record.id,
-        "_container_name": container_name(record.id, record.config),
-        "_image_id": record.created.image_id,
-        "_image_name": record.config.image,
-        "_command": " ".join(argv_of(record.config, record.created.image)),
-        "_tag": tag,
-        "_created": datetime.fromtimestamp(record.created.created_at, UTC).isoformat().replace("+00:00", "Z"),
-    }
