@@ -4,10 +4,10 @@ The search is syntactic: it follows a message into a local variable, but not int
 """
 
 import ast
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import pytest
-from lib.source import ROOT, product_files, tree_of
+from lib.source import nodes_of, product_files
 
 TEXT_FIELDS = {"err", "why", "stop_why"}
 TEXT_FIELDS_OF = {"message": ("status",), "reason": ("copy",)}
@@ -22,10 +22,9 @@ NOT_A_STATE = {"worker/image_peers/distribution.py"}
 
 def test_no_code_compares_the_text_of_a_state() -> None:
     files = [file for file in product_files() if str(file) not in NOT_A_STATE]
-    words = [f".{field}" for field in (*TEXT_FIELDS, *TEXT_FIELDS_OF)]
-    with_text = [file for file in files if any(map((ROOT / file).read_text().__contains__, words))]
-    assert with_text
-    places = sorted({f"{file}:{line}" for file in with_text for line in _comparisons(tree_of(file))})
+    functions = [(file, function) for file in files for function in _functions_with_text(nodes_of(file))]
+    assert functions
+    places = sorted({f"{file}:{line}" for file, function in functions for line in _comparisons(function)})
     assert places == [], "add a code to proto/model/reasons.py, and read it with common/rules/state_reasons.py"
 
 
@@ -46,19 +45,25 @@ def test_no_code_compares_the_text_of_a_state() -> None:
     ],
 )
 def test_comparisons_are_detected(code: str, is_found: bool) -> None:
-    assert any(_comparisons(ast.parse(f"def decide(): {code}"))) is is_found
+    functions = _functions_with_text(list(ast.walk(ast.parse(f"def decide(): {code}"))))
+    assert any(line for function in functions for line in _comparisons(function)) is is_found
 
 
-def _comparisons(tree: ast.Module) -> Iterator[int]:
-    for function in ast.walk(tree):
-        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
-            nodes = list(ast.walk(function))
-            variables = {
-                ast.unparse(node.targets[0] if isinstance(node, ast.Assign) else node.target)
-                for node in nodes
-                if isinstance(node, ast.Assign | ast.NamedExpr) and _is_text(node.value, set())
-            }
-            yield from (node.lineno for node in nodes if _compares(node, variables))
+def _functions_with_text(nodes: Sequence[ast.AST]) -> list[ast.AST]:
+    fields = TEXT_FIELDS | TEXT_FIELDS_OF.keys()
+    lines = [node.lineno for node in nodes if isinstance(node, ast.Attribute) and node.attr in fields]
+    functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)] if lines else []
+    return [node for node in functions if any(node.lineno <= line <= node.end_lineno for line in lines)]
+
+
+def _comparisons(function: ast.AST) -> Iterator[int]:
+    nodes = list(ast.walk(function))
+    variables = {
+        ast.unparse(node.targets[0] if isinstance(node, ast.Assign) else node.target)
+        for node in nodes
+        if isinstance(node, ast.Assign | ast.NamedExpr) and _is_text(node.value, set())
+    }
+    return (node.lineno for node in nodes if _compares(node, variables))
 
 
 def _compares(node: ast.AST, variables: set[str]) -> bool:

@@ -11,7 +11,7 @@ from typing import Any
 import click
 import pytest
 from lib.builders import a_node, a_task
-from lib.source import dotted, nodes_of, product_files
+from lib.source import ROOT, dotted, nodes_of, product_files
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.shared import echo_event, echo_list, echo_objects, echo_template, echo_warnings
@@ -168,6 +168,7 @@ def test_only_the_known_modules_bypass_the_escaping() -> None:
         str(file)
         for file in product_files()
         if str(file).startswith(("cli/", "deploy/machines/"))
+        if any(map((ROOT / file).read_text().__contains__, raw))  # parsing all of them takes two seconds
         for node in nodes_of(file)
         if isinstance(node, ast.Name | ast.Attribute | ast.FunctionDef)
         and (node.name if isinstance(node, ast.FunctionDef) else dotted(node)).endswith(raw)

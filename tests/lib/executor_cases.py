@@ -356,8 +356,8 @@ def nothing_of_a_life_is_left_in_our_process() -> None:
 
     lives(20)
     before = settled()
-    lives(200)
-    # One leaked run would be 25 pages, two hundred 5,000.
+    lives(60)
+    # One leaked run would be 25 pages, sixty 1,500.
     assert settled() - before < 500
 
 

@@ -36,8 +36,16 @@ def tree_of(file: Path) -> ast.Module:
 
 @cache
 def nodes_of(file: Path) -> tuple[ast.AST, ...]:
-    """Return every node of a file's tree. Walking a tree takes longer than parsing it, so the tests share one walk."""
-    return tuple(ast.walk(tree_of(file)))
+    """Return every node of a file's tree, in the order of `ast.walk` but faster. The tests share the result."""
+    nodes: list[ast.AST] = [tree_of(file)]
+    for node in nodes:
+        for field in node._fields:
+            value = getattr(node, field, None)
+            if isinstance(value, ast.AST):
+                nodes.append(value)
+            elif value and isinstance(value, list):
+                nodes += [item for item in value if isinstance(item, ast.AST)]
+    return tuple(nodes)
 
 
 def module_of(file: Path) -> str:

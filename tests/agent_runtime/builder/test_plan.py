@@ -156,7 +156,9 @@ def test_a_key_does_not_depend_on_names_proxies_or_what_only_the_config_has() ->
     assert key("COPY --link a b", below="other") == key("COPY --link a b")
 
 
-_KEYWORDS = st.from_regex("FROM|RUN|COPY|ADD|ENV|ARG|EXPOSE|WORKDIR|USER|VOLUME|HEALTHCHECK|CMD", fullmatch=True)
+_KEYWORDS = st.sampled_from(
+    ["FROM", "RUN", "COPY", "ADD", "ENV", "ARG", "EXPOSE", "WORKDIR", "USER", "VOLUME", "HEALTHCHECK", "CMD"]
+)
 _FLAGS = [
     "--from=0",
     "--from=a",

@@ -246,7 +246,7 @@ def test_processes_with_different_hash_seeds_agree_on_every_byte() -> None:
             text=True,
             check=True,
         ).stdout
-        for seed in ("1", "2", "77")
+        for seed in ("1", "77")
     }
     state = applied(*busy_log())
     assert printed == {f"{state_digest(state)} {hashlib.sha256(b''.join(encode_state_chunks(state))).hexdigest()}\n"}

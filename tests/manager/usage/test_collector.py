@@ -18,6 +18,7 @@ from pyswarm.common.usage_rows import SAMPLE_BYTES_MAX, SAMPLE_TASKS_MAX, TaskRo
 from pyswarm.manager import time_slices
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.access.scope import Scope
+from pyswarm.manager.dispatcher.serving import node_watch
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.usage import servicer
 from pyswarm.manager.usage.port import MeanUsage
@@ -193,7 +194,8 @@ def test_the_largest_sample_of_an_agent_is_accepted():
 
 
 @on_a_virtual_clock
-async def test_the_history_keeps_the_last_hour():
+async def test_the_history_keeps_the_last_hour(monkeypatch):
+    monkeypatch.setattr(node_watch, "STALL_CHECK_SECONDS", 5.0)  # an hour of these checks takes seconds
     async with running_cluster() as cluster:
         for step in range(125):
             cluster.samples = {"n1": sample(db1=TaskRow(mean_cpu_cores=step))}
