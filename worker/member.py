@@ -43,7 +43,7 @@ from pyswarm.worker.peer_listener import PeerListener
 from pyswarm.worker.reboots.runner import RebootRunner
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.secrets.files import SecretFiles
-from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
+from pyswarm.worker.standalone.networks.provider import NetworkProvider
 from pyswarm.worker.volumes.kept import KeptVolumes
 from pyswarm.worker.volumes.node_jobs import NodeVolumeJobs
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
@@ -55,7 +55,7 @@ LEAVE_GROUP_SECONDS = 15.0
 
 
 async def create_member(
-    paths: NodePaths, node: NodeRecord, settings: NodeSettings, runtime: RuntimeClient, networks: StandaloneNetworks
+    paths: NodePaths, node: NodeRecord, settings: NodeSettings, runtime: RuntimeClient, networks: NetworkProvider
 ) -> "NativeMember":
     """Return this node's cluster components, ready to run."""
     data_path = _detect_data_path(paths, node)

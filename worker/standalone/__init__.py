@@ -1,5 +1,6 @@
 """Standalone containers: those that a user runs on this node without a service, with or without a cluster.
 
+    subsystem.py     the entry point, which loads `components.py` when the node first needs it
     service.py       the `Local` gRPC service on the worker's socket
     containers.py    user operations: create, start, stop, rename, remove, wait
     controller.py    reconciliation: exits, restart policies, removal; `lifecycle.py` decides (pure)

@@ -27,6 +27,7 @@ from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.standalone.sandbox import port_target_of
 from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
+from pyswarm.worker.standalone.networks.provider import NetworkProvider
 
 NODE, NODE6, LAN, LAN6 = "10.9.0.1", "fd09::1", "10.9.0.2", "fd09::2"
 NODE_PRIVATE, PRIVATE, PRIVATE6 = "10.8.0.1", "10.8.0.2", "fd08::2"
@@ -96,18 +97,18 @@ class RoutedNode:
         async def ignore_event(*_: object) -> None:
             pass
 
-        self.own = StandaloneNetworks(
-            self.paths, replace(DEFAULT_SETTINGS, **settings), emit=ignore_event, is_in_cluster=False
-        )
+        node_settings = replace(DEFAULT_SETTINGS, **settings)
+        provider = NetworkProvider(self.paths, node_settings, is_in_cluster=False)
+        self.own = StandaloneNetworks(self.paths, node_settings, provider, emit=ignore_event)
         self.own.stored_specs = self.specs.values
         async with asyncio.TaskGroup() as group:
-            running = group.create_task(self.own.run())
+            running = group.create_task(provider.run())
             try:
                 await self.own.keep_only(list(map(container_id, self.specs)))
                 yield self.own
             finally:
                 running.cancel()
-                await self.own.close()
+                await provider.close()
 
     @property
     def networks(self) -> Networks:

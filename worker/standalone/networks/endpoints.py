@@ -4,19 +4,16 @@ Calls for one container are serialized. Managers are called outside the network 
 another's response.
 """
 
-import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from pyswarm.common.node_config.schema import NodeSettings
-from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.proto.model.networks import BRIDGE, NONE, DataPath, NetworkSpec
+from pyswarm.proto.model.networks import BRIDGE, NONE, NetworkSpec
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.standalone import (
     AttachedNetwork,
@@ -27,7 +24,6 @@ from pyswarm.proto.model.standalone import (
 )
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.host.joining import AttachOptions
-from pyswarm.worker.network.periodic_repair import repair_periodically
 from pyswarm.worker.network.standalone.sandbox import Sandbox, with_attachments
 from pyswarm.worker.standalone.networks import describe, ports, validation
 from pyswarm.worker.standalone.networks.addresses import requested_address
@@ -55,24 +51,18 @@ from pyswarm.worker.standalone.networks.starting import (
 from pyswarm.worker.standalone.networks.validation import OF_CONTAINER
 from pyswarm.worker.standalone.shared_containers import joinable_sandboxes
 
-if TYPE_CHECKING:
-    from pyswarm.worker.network.networks import Networks
-
 __all__ = ["EmitEvent", "JoinResult", "StandaloneNetworks"]
 
 EmitEvent = Callable[[str, str, dict[str, str]], Awaitable[None]]
 """Called with an event's action, its network's id, and its attributes."""
 
-RELEASE_SECONDS = 2.0
-
 
 class StandaloneNetworks:
-    """One per worker process. With `is_in_cluster`, containers wait for `enter_cluster` and the agent's start."""
+    """One per worker process. The caller runs and closes `provider`."""
 
-    def __init__(self, paths: NodePaths, settings: NodeSettings, *, emit: EmitEvent, is_in_cluster: bool) -> None:
+    def __init__(self, paths: NodePaths, settings: NodeSettings, provider: NetworkProvider, *, emit: EmitEvent) -> None:
         self.catalogue = Catalogue(paths.local_networks, settings.subnet, settings.default_address_pools)
-        self.provider = NetworkProvider(paths, settings, is_in_cluster=is_in_cluster)
-        self.cluster: ClusterNetworks | None = None
+        self.provider = provider
         self.stored_specs: Callable[[], Iterable[StandaloneSpec]] = tuple
         """Returns the specs of all containers, including stopped ones: the addresses that they request are reserved."""
         self._emit = emit
@@ -80,15 +70,9 @@ class StandaloneNetworks:
         self._links: dict[str, tuple[Sandbox, StandaloneSpec, tuple[AttachedNetwork, ...]]] = {}
         """Cache of the links of joined containers, with their inputs: every container list needs them all."""
 
-    async def run(self) -> None:
-        """Maintain the network and release unused endpoints, until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self.provider.run(), name="own-network")
-            await repair_periodically(
-                self._release_unused,
-                interval_seconds=RELEASE_SECONDS,
-                part="standalone containers' endpoints on cluster networks",
-            )
+    @property
+    def cluster(self) -> ClusterNetworks | None:
+        return self.provider.cluster
 
     async def keep_only(self, running: Collection[str]) -> None:
         """Release what the last worker allocated to containers that no longer run."""
@@ -97,20 +81,6 @@ class StandaloneNetworks:
                 ended = [id for id in network.standalone.by_id if id not in running]
             for id in ended:
                 await self.leave(id)
-
-    async def enter_cluster(self, data_path: DataPath, pool: ManagerPool) -> "Networks":
-        """Return the network for a cluster's agent, which starts and runs it but does not close it."""
-        network = await self.provider.enter_cluster(data_path)
-        self.cluster = ClusterNetworks(pool, network)
-        return network
-
-    async def leave_cluster(self) -> None:
-        """Continue without a cluster, once the agent has ended."""
-        self.cluster = None
-        await self.provider.leave_cluster()
-
-    async def close(self) -> None:
-        await self.provider.close()
 
     # -- containers
 
@@ -316,7 +286,3 @@ class StandaloneNetworks:
             await self.cluster.release(id, network_id)
         network = self.catalogue.named(network_id) or Network(network_id, spec=NetworkSpec(name))
         await self.emit_event("disconnect", network, container=id)
-
-    async def _release_unused(self) -> None:
-        if self.cluster is not None:
-            await self.cluster.release_unused()

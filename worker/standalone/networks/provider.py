@@ -9,10 +9,13 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.periodic_repair import repair_periodically
+from pyswarm.worker.standalone.networks.cluster import ClusterNetworks
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.networks import Networks
@@ -20,13 +23,18 @@ if TYPE_CHECKING:
 READY_SECONDS = 60.0
 """How long a container waits for the agent to start the network, or to have left the cluster."""
 
+RELEASE_SECONDS = 2.0
+
 
 class NetworkProvider:
+    """With `is_in_cluster`, containers wait for `enter_cluster` and the agent's start."""
+
     def __init__(self, paths: NodePaths, settings: NodeSettings, *, is_in_cluster: bool) -> None:
         self._paths = paths
         self._settings = settings
         self._is_in_cluster = is_in_cluster
         self.current: Networks | None = None
+        self.cluster: ClusterNetworks | None = None
         self._replace_lock = asyncio.Lock()
         self._is_usable = asyncio.Event()
         """Shared by successive `Networks` objects, because `current` may be replaced while a caller waits."""
@@ -45,8 +53,14 @@ class NetworkProvider:
         return self.current is not None or not self.has_sandbox_files
 
     async def run(self) -> None:
-        """Maintain the network of a node without a cluster, until cancelled."""
+        """Maintain the network of a node without a cluster, and release unused endpoints in one, until cancelled."""
         async with asyncio.TaskGroup() as group:
+            releasing = repair_periodically(
+                self._release_unused,
+                interval_seconds=RELEASE_SECONDS,
+                part="standalone containers' endpoints on cluster networks",
+            )
+            group.create_task(releasing, name="release-endpoints")
             while True:
                 network = await self._run_queue.get()
                 self._run_task = group.create_task(network.run(), name="keep-own-network")
@@ -64,16 +78,18 @@ class NetworkProvider:
         finally:
             network.standalone_lock.release()
 
-    async def enter_cluster(self, data_path: DataPath) -> "Networks":
-        """Replace the network with one for a cluster member, and return it. The agent must start it."""
+    async def enter_cluster(self, data_path: DataPath, pool: ManagerPool) -> "Networks":
+        """Replace the network with one for a cluster member, and return it. The agent starts and runs it."""
         async with self._replace_lock:
             await self._close()
             self._is_in_cluster = True
             self.current = self._create(data_path)
+            self.cluster = ClusterNetworks(pool, self.current)
             return self.current
 
     async def leave_cluster(self) -> None:
         """Continue without a cluster, once the agent has ended."""
+        self.cluster = None
         async with self._replace_lock:
             is_needed = self.current is not None and bool(self.current.standalone.by_id)
             await self._close()
@@ -84,6 +100,10 @@ class NetworkProvider:
     async def close(self) -> None:
         async with self._replace_lock:
             await self._close()
+
+    async def _release_unused(self) -> None:
+        if self.cluster is not None:
+            await self.cluster.release_unused()
 
     async def _acquire(self) -> "Networks":
         while True:

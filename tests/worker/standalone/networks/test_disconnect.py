@@ -139,7 +139,7 @@ def test_a_stopped_container_is_disconnected_from_a_cluster_network_by_its_id(no
     async def scenario() -> None:
         async with node.worker() as own:
             cluster: Any = Cluster()
-            own.cluster = cluster
+            own.provider.cluster = cluster
             spec = StandaloneSpec("web", endpoints=(StandaloneEndpoint("bridge"), StandaloneEndpoint("backend")))
             assert (await own.disconnect(WEB, spec, "nnn")).endpoints == (StandaloneEndpoint("bridge"),)
 

@@ -25,6 +25,7 @@ from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.views import NetworkUpdate
 from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
+from pyswarm.worker.standalone.networks.provider import NetworkProvider
 
 pytestmark = pytest.mark.kernel
 
@@ -62,15 +63,16 @@ class Node:
         async def note(action: str, _: str, attributes: dict[str, str]) -> None:
             self.events.append(f"{action} {attributes['name']}")
 
-        self.nets = StandaloneNetworks(self.paths, DEFAULT_SETTINGS, emit=note, is_in_cluster=False)
+        provider = NetworkProvider(self.paths, DEFAULT_SETTINGS, is_in_cluster=False)
+        self.nets = StandaloneNetworks(self.paths, DEFAULT_SETTINGS, provider, emit=note)
         async with asyncio.TaskGroup() as group:
-            running = group.create_task(self.nets.run())
+            running = group.create_task(provider.run())
             try:
                 await self.nets.keep_only(list(map(id_of, self.specs)))
                 yield self.nets
             finally:
                 running.cancel()
-                await self.nets.close()
+                await provider.close()
 
     async def network(self, name: str, **spec: Any) -> None:
         await self.nets.catalogue.create(NetworkSpec(name, **spec), ())
@@ -274,7 +276,7 @@ def test_containers_go_on_while_workers_and_a_cluster_with_the_same_subnet_come_
 
         async with node.worker() as nets, asyncio.TaskGroup() as group:
             check()
-            network = await nets.enter_cluster(DataPath(), NO_MANAGERS)
+            network = await nets.provider.enter_cluster(DataPath(), NO_MANAGERS)
             await as_agent(network)
             keeping = group.create_task(network.run())
             await network.join(NetworkRequest("task2", (NetworkAddress("f", "free", "10.0.0.2"),)))
@@ -284,12 +286,12 @@ def test_containers_go_on_while_workers_and_a_cluster_with_the_same_subnet_come_
             assert [link.address for task in nets.tasks() for link in task.links] == ["10.0.0.2/20"]
             keeping.cancel()
             await network.remove_everything()
-            await nets.leave_cluster()
+            await nets.provider.leave_cluster()
             check()
             assert not node.paths.network_file.exists()
             assert not (node.paths.run / "netns/task2").exists()
 
-            network = await nets.enter_cluster(DataPath(), NO_MANAGERS)
+            network = await nets.provider.enter_cluster(DataPath(), NO_MANAGERS)
             await as_agent(network)
             keeping = group.create_task(network.run())
             await network.wait_until_applied()
