@@ -46,6 +46,7 @@ from pyswarm.manager.scheduler.volume_placement import name_list
 from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault
+from pyswarm.manager.tasks.names import service_name_of, task_name
 from pyswarm.manager.tasks.node_support import NodeSupport
 from pyswarm.manager.tasks.placement import is_drained
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_id
@@ -107,7 +108,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
                 data_remedies(snapshot, revision, volume_nodes) if volume_nodes else remedies(others, revision, groups)
             )
     if task.state.is_failure and not is_node_fault(task):
-        advice = (f"Read its output: `pyswarm service logs {_service_name(snapshot, task)}`.",)
+        advice = (f"Read its output: `pyswarm service logs {service_name_of(snapshot, task)}`.",)
     if service is not None and not task.is_live:
         slot = empty_slots(snapshot, service, snapshot.tasks_of_service(service.id)).get(slot_key(service, task))
         if slot is not None:
@@ -338,15 +339,6 @@ def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> 
 
 def _node_names(snapshot: Snapshot) -> Mapping[str, str]:
     return {node.id: node_name(node) for node in snapshot.nodes()}
-
-
-def task_name(snapshot: Snapshot, task: Task) -> str:
-    return f"{_service_name(snapshot, task)}.{task.slot or task.node_id}"
-
-
-def _service_name(snapshot: Snapshot, task: Task) -> str:
-    service, revision = snapshot.service(task.service_id), snapshot.revision_of(task)
-    return service.spec.name if service else revision.service_name if revision else task.service_id
 
 
 def _task_state(snapshot: Snapshot, task: Task) -> str:

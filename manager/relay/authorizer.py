@@ -13,12 +13,12 @@ from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.logs import LISTENING_SECONDS_MAX, LogBroker
 from pyswarm.manager.audit.operations import shorten
 from pyswarm.manager.audit.recorder import Recorder
-from pyswarm.manager.explain.explanation import task_name
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.relay.permissions import audit_action_of, check_permitted, rule_of_request
 from pyswarm.manager.relay.targets import check_node_is_up, choose_task
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
+from pyswarm.manager.tasks.names import task_name
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import TaskSpec, container_names, named_containers

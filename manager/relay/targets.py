@@ -8,8 +8,8 @@ from typing import Final
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.api.selection import one_service, resolve_task
-from pyswarm.manager.explain.explanation import task_name
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.names import task_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import NodeState, TaskState

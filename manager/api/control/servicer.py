@@ -43,7 +43,6 @@ from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node, one_service
 from pyswarm.manager.ca.lifetimes import ca_expiry_warnings
-from pyswarm.manager.explain.explanation import task_name
 from pyswarm.manager.leader.roles import check_demotion
 from pyswarm.manager.operations.nodes import check_can_be_manager, remove_node
 from pyswarm.manager.orchestrator.moves.rebalance import PlannedMove, check_can_be_rebalanced, rebalance
@@ -52,6 +51,7 @@ from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.tasks.names import task_name
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
 from pyswarm.proto.model.objects import Node, Service

@@ -21,8 +21,9 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.server import AddServicer, serve_unix
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.api.needs import NeedsServicer, PathQueries
+from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
+from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict

@@ -14,9 +14,10 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.api import needs
+from pyswarm.manager.api import path_queries
 from pyswarm.manager.api.logs import LogBroker
-from pyswarm.manager.api.needs import NeedsServicer, PathQueries
+from pyswarm.manager.api.needs import NeedsServicer
+from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.explain.host_paths import (
     NODES_QUERIED_MAX,
     path_checks,
@@ -179,12 +180,12 @@ async def test_nodes_are_asked_over_the_stream_that_they_listen_on() -> None:
 
 
 async def test_older_and_silent_nodes_stay_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(needs, "ROUND_SECONDS", 0.05)
+    monkeypatch.setattr(path_queries, "ROUND_SECONDS", 0.05)
     async with cluster_of(n1="older", n2="silent", n3="forging", n4="lacking") as ask:
         assert "n4, the only node that has answered" in (await ask())[0]
 
 
 async def test_a_silent_node_is_not_waited_for_when_another_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(needs, "ROUND_SECONDS", 3600)
+    monkeypatch.setattr(path_queries, "ROUND_SECONDS", 3600)
     async with cluster_of(n1="silent", n2="having") as ask:
         assert not await ask()

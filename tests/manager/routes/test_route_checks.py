@@ -9,7 +9,8 @@ from lib.route_api import RouteApi, certificate_secret, publishing, routed
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.api.needs import NeedsServicer, PathQueries
+from pyswarm.manager.api.needs import NeedsServicer
+from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.routes.network import backend_address
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import NotUpgradedYet

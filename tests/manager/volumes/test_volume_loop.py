@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
-from pyswarm.manager.api.needs import NeedsServicer, PathQueries
+from pyswarm.manager.api.needs import NeedsServicer
+from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.api.storage.volumes import VolumesServicer
 from pyswarm.manager.store.changes import Create, Plan
 from pyswarm.manager.store.formats import FORMAT
