@@ -11,7 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
-_INTERVAL_SECONDS: Final = 0.25
+_INTERVAL_SECONDS: Final = 0.05
+"""restic reads over 1 GB of known data per second. The sooner pages are freed, the fewer new ones it needs."""
 
 
 async def evict_periodically(pid: int, directory: Path) -> NoReturn:
