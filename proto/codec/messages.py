@@ -264,23 +264,33 @@ def _field_encoder(annotation: Any) -> _Encoder | None:
     return None
 
 
+def _reader(names: tuple[str, ...]) -> Callable[[Any], tuple[Any, ...]]:
+    """Return a function that reads all `names` from an object at once."""
+    if len(names) > 1:
+        return attrgetter(*names)
+    return lambda object: tuple(getattr(object, name) for name in names)
+
+
 # --- message -> record
 
 
 @cache
 def _decoder(record_class: type[Struct]) -> _Decoder:
-    """Return a function from a message to its record."""
+    """Return a function from a message to its record. It reads only the fields that are set: most are not."""
     fields = _sent_fields(record_class)
-    names = tuple(f.name for f in fields)
-    read = _reader(names)
-    converters = tuple((f.name, d) for f in fields if (d := _field_decoder(f)) is not None)
-    for flagged in FLAGGED_VALUES.get(record_class, ()):
-        converters = tuple((name, _flag_decoder(flagged, d) if name == flagged.field else d) for name, d in converters)
+    converters = {f.name: _field_decoder(f.type) for f in fields}
+    unset_values = {f.name: value for f in fields if not _is_default(f, value := _value_if_unset(f))}
+    flagged_values = FLAGGED_VALUES.get(record_class, ())
 
     def decode(message: Message) -> Struct:
-        values = dict(zip(names, read(message), strict=True))
-        for name, convert in converters:
-            values[name] = convert(message)
+        values = unset_values.copy()
+        for field, value in message.ListFields():
+            name = field.name
+            convert = converters.get(name)
+            values[name] = value if convert is None else convert(value)
+        for flagged in flagged_values:
+            if values.pop(flagged.flag, False):
+                values[flagged.field] = flagged.value
         if record_class is PortConfig:
             values["protocol"], values["host_ip"] = split_bound_protocol(values["protocol"])
         return record_class(**values)
@@ -288,44 +298,37 @@ def _decoder(record_class: type[Struct]) -> _Decoder:
     return decode
 
 
-def _flag_decoder(flagged: FlaggedValue, without_flag: _Decoder) -> _Decoder:
-    return lambda message: flagged.value if getattr(message, flagged.flag) else without_flag(message)
-
-
-def _field_decoder(info: FieldInfo) -> _Decoder | None:
-    """Return the function that reads a field from its message; None if the attribute needs no conversion.
-
-    A nested record's decoder is built only when a message has one: most of them are never set.
-    """
-    name, annotation = info.name, info.type
-    read = attrgetter(name)
-    origin, args = get_origin(annotation), get_args(annotation)
+def _field_decoder(annotation: Any) -> _Decoder | None:
+    """Return the converter from a message's field to the record's value; None if none is needed."""
+    origin = get_origin(annotation)
+    if origin is UnionType:
+        return _field_decoder(_without_none(annotation))
     if origin is Mapping:
-        return lambda message: dict(read(message))
+        return dict
     if origin is tuple:
-        if issubclass(args[0], Struct):
-            item_class = args[0]
-            return lambda message: tuple([_decoder(item_class)(m) for m in read(message)])
-        if issubclass(args[0], IntEnum):
-            enum_class = args[0]
-            return lambda message: tuple([enum_class(v) for v in read(message)])
-        return lambda message: tuple(read(message))
-    if origin is UnionType:
-        annotation = _without_none(annotation)
+        decode_item = _field_decoder(get_args(annotation)[0])
+        return tuple if decode_item is None else lambda values: tuple([decode_item(v) for v in values])
     if issubclass(annotation, Struct):
-        # Records are immutable, so every unset field of this name can share the one default.
-        default = info.default if info.default is not NODEFAULT else None
-        return lambda message: _decoder(annotation)(read(message)) if message.HasField(name) else default
-    if issubclass(annotation, IntEnum):
-        return lambda message: annotation(read(message))
+        # A nested record's decoder is built only when a message has one.
+        return lambda message: _decoder(annotation)(message)
+    return annotation if issubclass(annotation, IntEnum) else None
+
+
+def _value_if_unset(info: FieldInfo) -> Any:
+    """Return the record's value for a field that a message leaves out. Records are immutable, and can share it."""
+    origin = get_origin(info.type)
+    if origin is Mapping:
+        return {}
+    if origin is tuple:
+        return ()
+    value_class = _without_none(info.type) if origin is UnionType else info.type
+    if issubclass(value_class, Struct):
+        return None if info.default is NODEFAULT else info.default
     if origin is UnionType:
-        # An `optional` field: None if it is absent, otherwise its value, even if that is 0.
-        return lambda message: read(message) if message.HasField(name) else None
-    return None
+        return None
+    return value_class(0) if issubclass(value_class, IntEnum) else value_class()
 
 
-def _reader(names: tuple[str, ...]) -> Callable[[Any], tuple[Any, ...]]:
-    """Return a function that reads all `names` from an object at once."""
-    if len(names) > 1:
-        return attrgetter(*names)
-    return lambda object: tuple(getattr(object, name) for name in names)
+def _is_default(info: FieldInfo, value: Any) -> bool:
+    default = info.default if info.default_factory is NODEFAULT else info.default_factory()
+    return type(default) is type(value) and bool(default == value)
