@@ -30,7 +30,7 @@ from pyswarm.proto.model.objects import Cluster, Config, JoinTokens, Node, Revis
 from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import runtime_pb2, types_pb2
+from pyswarm.proto.v1 import registry_pb2, types_pb2
 
 if TYPE_CHECKING:
     from pyswarm.common.backup.metadata import BackupMetadata
@@ -241,7 +241,7 @@ class ControlClient:
 
     async def set_registry_login(self, registry: str, login: Login) -> bool:
         """Store a cluster-wide login for a registry, and return whether the registry verified it."""
-        request = pb.SetRegistryLoginRequest(registry=registry, login=to_message(login, runtime_pb2.RegistryLogin))
+        request = pb.SetRegistryLoginRequest(registry=registry, login=to_message(login, registry_pb2.RegistryLogin))
         with _requiring_login_support():
             return (await self._stub.SetRegistryLogin(request, timeout=CALL_TIMEOUT_SECONDS)).is_verified
 
@@ -388,8 +388,8 @@ def _decode_for_update(message: Any, record: type[R]) -> R:
     return from_message(message, record)
 
 
-def _login_messages(logins: Mapping[str, Login] | None) -> dict[str, runtime_pb2.RegistryLogin]:
-    return {registry: to_message(login, runtime_pb2.RegistryLogin) for registry, login in (logins or {}).items()}
+def _login_messages(logins: Mapping[str, Login] | None) -> dict[str, registry_pb2.RegistryLogin]:
+    return {registry: to_message(login, registry_pb2.RegistryLogin) for registry, login in (logins or {}).items()}
 
 
 def _requiring_login_support() -> AbstractContextManager[None]:

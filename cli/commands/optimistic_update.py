@@ -1,14 +1,16 @@
 """Optimistic concurrency for updates of services, nodes and users, which the managers also write to."""
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from pyswarm.cli.records import ServiceRow
 from pyswarm.proto.errors import OutOfSequence
 from pyswarm.proto.model.objects import Node, Service
-from pyswarm.proto.model.users import User
 
-Changed = TypeVar("Changed", Service, ServiceRow, Node, User)
+if TYPE_CHECKING:
+    from pyswarm.proto.model.users import User
+
+Changed = TypeVar("Changed", Service, ServiceRow, Node, "User")
 T = TypeVar("T")
 
 ATTEMPTS = 5

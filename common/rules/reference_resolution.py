@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.values.container_name import container_name
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.v1 import runtime_pb2
 
 if TYPE_CHECKING:
     from pyswarm.proto.model.objects import Node, Service, Task
+    from pyswarm.proto.v1.runtime_pb2 import Container
 
 _MATCHES_IN_ERROR_MAX: Final = 5
 _HEXADECIMAL: Final = re.compile(r"[0-9a-f]{1,64}")
@@ -110,8 +110,10 @@ def task_candidate(
     return Candidate(task.id, name, (service_name, task.service_id), slots, nodes, other_slots, rank)
 
 
-def container_candidate(container: runtime_pb2.Container, *, hostname: str = "") -> Candidate:
+def container_candidate(container: "Container", *, hostname: str = "") -> Candidate:
     """Build a container's candidate. `hostname` is its node's hostname."""
+    from pyswarm.proto.v1 import runtime_pb2  # `service ls` starts faster without the runtime's messages
+
     labels = container.config.labels
     candidate = named_candidate(
         container.id,

@@ -8,11 +8,13 @@ follow the catalogue in `proto/model/reasons.py`, and new codes need no pattern.
 import re
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from pyswarm.proto.model.objects import NodeStatus, Task, TaskStatus, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
-from pyswarm.proto.model.volumes import VolumeCopy
+
+if TYPE_CHECKING:
+    from pyswarm.proto.model.volumes import VolumeCopy
 
 _NO_REASON: Final = StateReason()
 
@@ -39,7 +41,7 @@ def node_reason(status: NodeStatus) -> StateReason:
     return _reason(status.reason, status.message, _nodes)
 
 
-def copy_origin(copy: VolumeCopy) -> StateReason:
+def copy_origin(copy: "VolumeCopy") -> StateReason:
     """Return the operation after which this copy stopped being the active one. The code is "" if it never was."""
     return _reason(copy.origin, copy.reason, _copies)
 

@@ -78,11 +78,12 @@ def own(modules: set[str]) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("line", "expected", "modules_max"), [("service ls", "web", 82), ("node ls", "n1", 91), ("ps -a", "shop:1", 81)]
+    ("line", "expected", "modules_max"), [("service ls", "web", 82), ("node ls", "n1", 89), ("ps -a", "shop:1", 82)]
 )
 def test_an_everyday_command_imports_little(root: Path, line: str, expected: str, modules_max: int) -> None:
     modules = imports_of("--root", str(root), *line.split(), expected=expected)
     assert modules & UNUSED_BY_READS == set()
+    assert ("pyswarm.proto.v1.runtime_pb2" in modules) == line.startswith("ps")
     assert len(own(modules)) <= modules_max
 
 
