@@ -1,12 +1,13 @@
 """Run a command's coroutine. Commands that only read from local daemons can run without an event loop."""
 
-from collections.abc import Coroutine
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, closing
 from typing import Any, TypeVar
 
 from pyswarm.common.deferred_loop import run_with_deferred_loop
 
 T = TypeVar("T")
+Client = TypeVar("Client")
 
 CLEANUP_SECONDS = 3.0
 """How long a command may take to clean up after a signal."""
@@ -31,3 +32,9 @@ def run_query(query: Coroutine[Any, Any, T]) -> T:
     It starts without asyncio and grpcio: see common/deferred_loop.py and cli/transport/channel.py.
     """
     return run_with_deferred_loop(query, run)
+
+
+async def with_client(connection: AbstractAsyncContextManager[Client], action: Callable[[Client], Awaitable[T]]) -> T:
+    """Open the connection, return the result of `action` with its client, and close it."""
+    async with connection as client:
+        return await action(client)

@@ -3,12 +3,11 @@
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 import click
 
 from pyswarm.cli.client.notifications import NotificationsClient, connect_notifications
-from pyswarm.cli.client.run import run, run_query
+from pyswarm.cli.client.run import run, run_query, with_client
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -25,8 +24,6 @@ from pyswarm.cli.view.cluster.destinations import DESTINATION_COLUMNS, destinati
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.proto.model.notifications import SEVERITIES
-
-T = TypeVar("T")
 
 _LAZY = {"silence": Lazy("pyswarm.cli.commands.notify_silence:silence", "Hold back notifications for a while.")}
 
@@ -59,7 +56,7 @@ def add(settings: Settings, heartbeat: bool, min_severity: str | None, name: str
     request = partial(
         NotificationsClient.add, name=name, url=url, minimum_severity=min_severity or "", is_heartbeat=heartbeat
     )
-    run(_with_client(settings, request))
+    run(with_client(connect_notifications(settings), request))
     click.echo(name)
     echo_stderr(f"Check that it works: `pyswarm notify test {name}`.")
 
@@ -69,7 +66,8 @@ def add(settings: Settings, heartbeat: bool, min_severity: str | None, name: str
 @quiet_option
 @pass_settings
 def list_destinations(settings: Settings, format_: str, quiet: bool) -> None:
-    destinations, now = run_query(_with_client(settings, NotificationsClient.destinations)), SYSTEM_CLOCK.now()
+    destinations = run_query(with_client(connect_notifications(settings), NotificationsClient.destinations))
+    now = SYSTEM_CLOCK.now()
     rows = [destination_row(destination, now=now) for destination in destinations]
     echo_list(rows, DESTINATION_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
 
@@ -109,7 +107,7 @@ def send_test(settings: Settings, names: Sequence[str]) -> None:
         refusals = [error for error in failures if isinstance(error, PermissionDenied)]
         echo_each_failure([error for error in failures if error not in refusals[1:]])
 
-    run(_with_client(settings, test_all))
+    run(with_client(connect_notifications(settings), test_all))
 
 
 def _change_each(
@@ -119,9 +117,5 @@ def _change_each(
         await change(client, name)
         click.echo(name)
 
-    echo_each_failure(run(_with_client(settings, lambda client: collect_failures(names, partial(change_one, client)))))
-
-
-async def _with_client(settings: Settings, action: Callable[[NotificationsClient], Awaitable[T]]) -> T:
-    async with connect_notifications(settings) as client:
-        return await action(client)
+    connection = connect_notifications(settings)
+    echo_each_failure(run(with_client(connection, lambda client: collect_failures(names, partial(change_one, client)))))

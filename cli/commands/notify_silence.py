@@ -1,11 +1,8 @@
 """`pyswarm notify silence`: hold back notifications for a while."""
 
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
 import click
 
-from pyswarm.cli.client.run import run, run_query
+from pyswarm.cli.client.run import run, run_query, with_client
 from pyswarm.cli.client.silences import SilencesClient, connect_silences
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, format_option
@@ -13,8 +10,6 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.silences import SILENCE_COLUMNS, silence_confirmation, silence_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.values.units import parse_long_duration
-
-T = TypeVar("T")
 
 
 @click.command(
@@ -35,17 +30,14 @@ def silence(settings: Settings, duration: str | None, end: bool, is_listing: boo
         raise click.UsageError("--list takes no TARGET")
     if duration is not None:
         seconds = parse_long_duration(duration)
-        response = run(_with_client(settings, lambda client: client.set(target, duration_seconds=seconds)))
+        response = run(
+            with_client(connect_silences(settings), lambda client: client.set(target, duration_seconds=seconds))
+        )
         click.echo(silence_confirmation(response))
     elif end:
-        run(_with_client(settings, lambda client: client.end(target)))
+        run(with_client(connect_silences(settings), lambda client: client.end(target)))
         click.echo(f"Ended the silence of {'all alerts' if target in ('', '*') else target}.")
     else:
-        silences, now = run_query(_with_client(settings, SilencesClient.silences)), SYSTEM_CLOCK.now()
+        silences, now = run_query(with_client(connect_silences(settings), SilencesClient.silences)), SYSTEM_CLOCK.now()
         rows = [silence_row(item, now=now) for item in silences]
         echo_list(rows, SILENCE_COLUMNS, format_=format_, quiet=False, id_key="Target")
-
-
-async def _with_client(settings: Settings, action: Callable[[SilencesClient], Awaitable[T]]) -> T:
-    async with connect_silences(settings) as client:
-        return await action(client)

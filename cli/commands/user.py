@@ -2,12 +2,12 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from msgspec.structs import replace
 
-from pyswarm.cli.client.run import run, run_query
+from pyswarm.cli.client.run import run, run_query, with_client
 from pyswarm.cli.client.users import UsersClient, connect_users
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.optimistic_update import update_with_retry
@@ -32,8 +32,6 @@ from pyswarm.common.validation.users import validate_user_spec
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.users import User, UserRole, UserSpec
 from pyswarm.proto.v1 import users_pb2 as pb
-
-T = TypeVar("T")
 
 _EXPIRES_HELP = "When the user expires: a duration (90d, 12h), a date, or `never`"
 
@@ -97,7 +95,7 @@ def invite(settings: Settings, credentials: bool, quiet: bool, name: str) -> Non
 @pass_settings
 def list_users(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
     criteria = parse_filters(filters, view.USER_FILTERS, choices=view.USER_FILTER_CHOICES)
-    users, now = run_query(_with_client(settings, UsersClient.users)), SYSTEM_CLOCK.now()
+    users, now = run_query(with_client(connect_users(settings), UsersClient.users)), SYSTEM_CLOCK.now()
     rows = [view.user_row(u, now=now) for u in view.filter_users(users, criteria, now=now)]
     echo_list(rows, view.USER_COLUMNS, format_=format_, quiet=quiet)
 
@@ -108,7 +106,7 @@ def list_users(settings: Settings, filters: Sequence[str], format_: str, quiet: 
 @click.argument("names", metavar="USER...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
-    users, failures = run_query(_with_client(settings, lambda client: run_for_each(names, client.user)))
+    users, failures = run_query(with_client(connect_users(settings), lambda client: run_for_each(names, client.user)))
     now = SYSTEM_CLOCK.now()
     if not pretty:
         echo_objects([view.user_json(u, now=now) for u in users], format_)
@@ -154,7 +152,7 @@ def update(
 
         await update_with_retry(partial(client.user, name), write)
 
-    run(_with_client(settings, change))
+    run(with_client(connect_users(settings), change))
     click.echo(name)
 
 
@@ -165,7 +163,7 @@ def update(
 def revoke(settings: Settings, name: str, key: str | None) -> None:
     if key == "":
         raise InvalidArgument("KEY is empty", remedy="Give a key's ID, or no KEY to revoke all keys.")
-    response = run(_with_client(settings, lambda client: client.revoke(name, key or "")))
+    response = run(with_client(connect_users(settings), lambda client: client.revoke(name, key or "")))
     for revoked in response.keys:
         click.echo(revoked.id)
     if response.had_invitation:
@@ -182,7 +180,9 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
         await client.remove(name)
         click.echo(name)
 
-    _, failures = run(_with_client(settings, lambda client: run_for_each(names, partial(remove_one, client))))
+    _, failures = run(
+        with_client(connect_users(settings), lambda client: run_for_each(names, partial(remove_one, client)))
+    )
     echo_each_failure(failures)
 
 
@@ -206,7 +206,7 @@ def _enroll(
 ) -> None:
     """Create an invitation or register a new key, and print how to use it. The private key is never sent."""
     if not credentials:
-        response = run(_with_client(settings, lambda client: call(client, None)))
+        response = run(with_client(connect_users(settings), lambda client: call(client, None)))
         instructions = view.how_to_redeem(response.user.spec.name, response.invitation, response.cluster.manager_addrs)
         click.echo(response.invitation if quiet else instructions)
         return
@@ -215,12 +215,7 @@ def _enroll(
 
     key_pem, csr_pem = make_csr()
     key = pb.KeyRequest(csr_pem=csr_pem, label="credentials")
-    enrollment = run(_with_client(settings, lambda client: call(client, key)))
+    enrollment = run(with_client(connect_users(settings), lambda client: call(client, key)))
     addresses, roots_pem = tuple(enrollment.cluster.manager_addrs), enrollment.cluster.root_ca_pem
     line = Credentials(key_pem=key_pem, roots_pem=roots_pem, addresses=addresses)
     click.echo(format_credentials(line))
-
-
-async def _with_client(settings: Settings, action: Callable[[UsersClient], Awaitable[T]]) -> T:
-    async with connect_users(settings) as client:
-        return await action(client)

@@ -1,14 +1,13 @@
 """`pyswarm volume target …`: manage the locations that hold the backups of volumes and of the cluster's state."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import click
 
 from pyswarm.cli.client.backup_targets import BackupTargetsClient, connect_backup_targets
-from pyswarm.cli.client.run import run, run_query
+from pyswarm.cli.client.run import run, run_query, with_client
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -23,8 +22,6 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes.backup_targets import TARGET_COLUMNS, target_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition
-
-T = TypeVar("T")
 
 _CONTENTS = "pyswarm.cli.commands.volumes.target_contents"
 _LAZY = {
@@ -62,8 +59,9 @@ def create(settings: Settings, credentials: str, key_file: str, name: str, url: 
     # The key file stays after a failure: the repository may already be encrypted with it.
     key = prompt_for_key() if key_file == "-" else load_or_create_key(Path(key_file).absolute())
     run(
-        _with_client(
-            settings, lambda client: client.create(name=name, url=url, credentials_secret=credentials, key=key)
+        with_client(
+            connect_backup_targets(settings),
+            lambda client: client.create(name=name, url=url, credentials_secret=credentials, key=key),
         )
     )
     click.echo(name)
@@ -76,7 +74,8 @@ def create(settings: Settings, credentials: str, key_file: str, name: str, url: 
 @quiet_option
 @pass_settings
 def list_targets(settings: Settings, format_: str, quiet: bool) -> None:
-    targets, now = run_query(_with_client(settings, BackupTargetsClient.targets)), SYSTEM_CLOCK.now()
+    targets = run_query(with_client(connect_backup_targets(settings), BackupTargetsClient.targets))
+    now = SYSTEM_CLOCK.now()
     rows = [target_row(item, now=now) for item in targets]
     echo_list(rows, TARGET_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
 
@@ -89,20 +88,16 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
         await client.remove(name)
         click.echo(name)
 
-    echo_each_failure(run(_with_client(settings, lambda client: collect_failures(names, partial(remove_one, client)))))
+    connection = connect_backup_targets(settings)
+    echo_each_failure(run(with_client(connection, lambda client: collect_failures(names, partial(remove_one, client)))))
 
 
 @target.command(help="Resume backups to a target that `pyswarm restore` has paused, and back up the cluster state now.")
 @click.argument("name", metavar="TARGET")
 @pass_settings
 def resume(settings: Settings, name: str) -> None:
-    resumed = run(_with_client(settings, lambda client: client.resume(name)))
+    resumed = run(with_client(connect_backup_targets(settings), lambda client: client.resume(name)))
     if error := resumed.cluster_backup.error:
         message, _, remedy = error.partition("\n")
         raise FailedPrecondition(f"backup target {name} was resumed, but the backup failed: {message}", remedy=remedy)
     click.echo(name)
-
-
-async def _with_client(settings: Settings, action: Callable[[BackupTargetsClient], Awaitable[T]]) -> T:
-    async with connect_backup_targets(settings) as client:
-        return await action(client)
