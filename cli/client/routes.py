@@ -33,10 +33,15 @@ class RoutesClient:
     def __init__(self, channel: Any) -> None:
         self._stub: RoutesAsyncStub = service_stub(channel, pb, "Routes")
 
-    async def routes(self, *, with_traffic: bool = False, with_generation: bool = False) -> RouteOverview:
-        """Either option makes the leader ask the proxy's tasks."""
+    async def routes(
+        self, *, with_tasks: bool = False, with_traffic: bool = False, with_generation: bool = False
+    ) -> RouteOverview:
+        """Each option makes the leader ask the proxy's tasks."""
+        request = pb.ListRoutesRequest(
+            with_tasks=with_tasks, with_traffic=with_traffic, with_generation=with_generation
+        )
         with requiring_upgraded_managers(_NOT_UPGRADED):
-            return await self._list(pb.ListRoutesRequest(with_traffic=with_traffic, with_generation=with_generation))
+            return await self._list(request)
 
     async def routes_if_supported(self, *, with_traffic: bool = False) -> RouteOverview:
         """For callers that also show other things: managers that are too old for routes are treated as having none."""

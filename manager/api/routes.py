@@ -70,7 +70,8 @@ class RoutesServicer:
         from pyswarm.manager.routes.proxy_reports import ask_proxies, wanted_generation
 
         rights, now, reports = caller_rights(), self._clock.now(), []
-        if (request.with_traffic or request.with_generation) and any(map(rights.can_see, routed_services(snapshot))):
+        needs_reports = request.with_tasks or request.with_traffic or request.with_generation
+        if needs_reports and any(map(rights.can_see, routed_services(snapshot))):
             reports = await ask_proxies(snapshot, self._query_port, with_traffic=request.with_traffic, now=now)
         # Parsing users' certificates is too slow for the event loop.
         response = await asyncio.to_thread(_route_list, snapshot, rights, reports, now)

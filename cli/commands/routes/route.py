@@ -53,24 +53,25 @@ def route() -> None:
 def list_routes(settings: Settings, filters: Sequence[str], format_: str, quiet: bool, traffic: bool) -> None:
     choices = {"protocol": ROUTE_PROTOCOLS, "certificate": CERTIFICATE_STATES}
     criteria = parse_filters(filters, ("host", "service", *choices), choices=choices)
+    # Scripts read the released columns by position.
+    has_traffic_columns = traffic or sys.stdout.isatty()
+    with_traffic = not quiet and (has_traffic_columns or bool(format_))
 
     async def read() -> RouteOverview:
         async with connect(settings) as client:
-            return await RoutesClient(client.channel).routes(with_traffic=not quiet)
+            return await RoutesClient(client.channel).routes(with_tasks=not quiet, with_traffic=with_traffic)
 
     overview, now = run_query(read()), SYSTEM_CLOCK.now()
     reports = filter_routes(overview.routes, criteria, now)
     rows = [route_row(report, now) for report in reports]
     columns = (*ROUTE_COLUMNS, OPTIONS_COLUMN) if any(row["Options"] for row in rows) else ROUTE_COLUMNS
-    # Scripts read the released columns by position.
-    has_traffic_columns = traffic or sys.stdout.isatty()
     if has_traffic_columns:
         columns = (*columns[:2], *TRAFFIC_COLUMNS, *columns[2:])
     echo_list(rows, columns, format_=format_, quiet=quiet, id_key="URL")
     if not (quiet or format_) and (remedies := remedy_lines(reports, now)):
         echo_stderr("\n".join(("", *remedies)))
     echo_warnings(filter(None, (*port_warnings(reports), *overview.warnings, overview.proxy_problem)))
-    echo_warnings(task_warnings(overview.proxy_tasks, with_traffic=has_traffic_columns or bool(format_)))
+    echo_warnings(task_warnings(overview.proxy_tasks, with_traffic=with_traffic))
 
 
 @route.command(

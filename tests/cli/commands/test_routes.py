@@ -37,9 +37,11 @@ class ScriptedRoutes(routes_pb2_grpc.RoutesServicer):
         statuses = [to_message(report, pb.RouteStatus) for report in sample_routes(time.time()).routes]
         self.script: list[pb.ListRoutesResponse | SwarmError] = [pb.ListRoutesResponse(routes=statuses)]
         self.info = pb.ProxyInfo(effective={"replicas": 3, "acme_directory": DEFAULT_ACME_DIRECTORY})
+        self.listings: list[pb.ListRoutesRequest] = []
         self.updates: list[pb.UpdateProxyRequest] = []
 
     async def ListRoutes(self, request: Any, context: Any) -> Any:
+        self.listings.append(request)
         response = self.script.pop(0) if self.script[1:] else self.script[0]
         if isinstance(response, SwarmError):
             raise response
@@ -159,6 +161,13 @@ def test_the_list_adds_up_the_traffic_and_names_a_silent_task(pyswarm: Any, rout
     result = pyswarm.run("route", "ls", "--traffic", "-f", "service=shop_web")
     assert result.out.splitlines()[1].split()[:5] == ["shop.example", "shop_web:8000", "200", "6", "<25ms"]
     assert re.search("node w2 did not answer .* missing from the figures", result.err)
+
+
+def test_the_list_asks_for_traffic_only_if_it_can_show_it(pyswarm: Any, routes: ScriptedRoutes):
+    for flags in ((), ("--traffic",), ("--format", "json"), ("--traffic", "-q")):
+        pyswarm.run("route", "ls", *flags)
+    requested = [(request.with_tasks, request.with_traffic) for request in routes.listings]
+    assert requested == [(True, False), (True, True), (True, True), (False, False)]
 
 
 def test_logged_requests_stay_text(pyswarm: Any, routes: ScriptedRoutes):

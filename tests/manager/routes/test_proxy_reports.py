@@ -73,6 +73,9 @@ async def test_silent_and_outdated_tasks_are_named_and_the_others_counted(monkey
         "lost": ("the node is down", True, False),
     }
     assert [[sum(item.total.by_latency) for item in route.traffic] for route in response.routes] == [[22, 22], [0, 0]]
+    without_traffic = await api.list_routes(with_tasks=True)
+    assert {task.task_id for task in without_traffic.proxy_tasks} == {"current", "outdated", "silent", "lost"}
+    assert not any(route.traffic for route in without_traffic.routes)
     assert not (await api.list_routes()).proxy_tasks
 
 
