@@ -8,7 +8,6 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
-from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.ca.tokens import rotate_join_token
 from pyswarm.manager.operations.cluster import update_cluster
@@ -45,6 +44,8 @@ class ClusterMethods:
         return message
 
     async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> types_pb2.Cluster:
+        from pyswarm.common.validation.specs import validate_cluster_spec
+
         spec = from_message(request.spec, ClusterSpec)
         validate_cluster_spec(spec)
         fresh_key = self._entropy.bytes(UNLOCK_KEY_BYTES)

@@ -2,14 +2,16 @@
 
 Each method decodes the request, calls a pure function for a plan, writes it, and encodes the response. Reads go through
 a read barrier, so they see every write acknowledged before them. All methods except `Watch` and `GetInfo` run on the
-leader; `common/rpc/forward.py` forwards them.
+leader; `common/rpc/forward.py` forwards them. The code for stacks, explanations, events and spec validation is imported
+at the first call that needs it.
 """
 
 import asyncio
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -19,16 +21,12 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.rotation_waits import rotation_warnings
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
-from pyswarm.common.validation.specs import validate_node_spec
 from pyswarm.manager.access.checks import permitted
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.control.cluster import ClusterMethods, require_cluster
-from pyswarm.manager.api.control.events import stream_events
-from pyswarm.manager.api.control.explain import AutoscaleStatusOf, explain, explanation_message, no_autoscale_status
 from pyswarm.manager.api.control.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.control.secrets_and_configs import PayloadMethods
-from pyswarm.manager.api.control.stacks import StackMethods
 from pyswarm.manager.api.control.tasks import TaskMethods
 from pyswarm.manager.api.control.watch import watch_events
 from pyswarm.manager.api.control.writes import (
@@ -61,6 +59,10 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 from pyswarm.proto.version import VERSION
 
+if TYPE_CHECKING:
+    from pyswarm.manager.api.control.explain import AutoscaleStatusOf
+    from pyswarm.manager.api.control.stacks import StackMethods
+
 log = get_logger(__name__)
 
 
@@ -68,7 +70,6 @@ class ControlServicer(
     ClusterMethods,
     PayloadMethods,
     RegistryLoginMethods,
-    StackMethods,
     TaskMethods,
     WriteMethods,
     control_pb2_grpc.ControlServicer,
@@ -82,7 +83,7 @@ class ControlServicer(
         clock: Clock,
         entropy: Entropy,
         runtime_socket: Path | None = None,
-        autoscale_status: AutoscaleStatusOf = no_autoscale_status,
+        autoscale_status: "AutoscaleStatusOf" = lambda _: None,
     ) -> None:
         """`runtime_socket` connects to this node's runtime, which queries registries."""
         self._store = store
@@ -137,6 +138,8 @@ class ControlServicer(
         )
 
     async def UpdateNode(self, request: pb.UpdateNodeRequest, context: Any) -> types_pb2.Node:
+        from pyswarm.common.validation.specs import validate_node_spec
+
         spec = from_message(request.spec, NodeSpec)
         validate_node_spec(spec)
         reachable = self._consensus.reachable()
@@ -227,9 +230,33 @@ class ControlServicer(
             moves=[_move_message(snapshot, move) for move in moves], version=snapshot.version
         )
 
+    # -- stacks
+
+    async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
+        return await self._stacks.ApplyStack(request, context)
+
+    async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
+        return await self._stacks.PlanStack(request, context)
+
+    async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
+        return await self._stacks.RollbackStack(request, context)
+
+    async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
+        return await self._stacks.RemoveStack(request, context)
+
+    @cached_property
+    def _stacks(self) -> "StackMethods":
+        from pyswarm.manager.api.control.stacks import StackMethods
+
+        return StackMethods(
+            store=self._store, writer=self._writer, consensus=self._consensus, entropy=self._entropy, clock=self._clock
+        )
+
     # -- explaining, backup
 
     async def Explain(self, request: pb.ExplainRequest, context: Any) -> pb.Explanation:
+        from pyswarm.manager.api.control.explain import explain, explanation_message
+
         snapshot = await self._read()
         commits = [(commit.version, commit.events) for commit in self._store.history()]
         # This scans all nodes and tasks, which is too slow for the event loop.
@@ -262,6 +289,8 @@ class ControlServicer(
     # -- watching
 
     async def Events(self, request: pb.EventsRequest, context: Any) -> AsyncIterator[pb.ClusterEvent]:
+        from pyswarm.manager.api.control.events import stream_events
+
         async for message in stream_events(self._store, request, self._clock):
             yield message
 

@@ -1,4 +1,7 @@
-"""Stack methods of the Control service: apply, plan (dry run), roll back and remove."""
+"""Stack methods of the Control service: apply, plan (dry run), roll back and remove.
+
+`ControlServicer` imports this module at the first such call.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -47,13 +50,12 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 
 class StackMethods:
-    """Mixed into the Control servicer."""
-
-    _store: Store
-    _writer: Writer
-    _consensus: Consensus
-    _entropy: Entropy
-    _clock: Clock
+    def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, entropy: Entropy, clock: Clock) -> None:
+        self._store = store
+        self._writer = writer
+        self._consensus = consensus
+        self._entropy = entropy
+        self._clock = clock
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
         return await self._write(await self._validated_decision(request))

@@ -18,7 +18,6 @@ from pyswarm.common.specs.newer_fields import (
     check_keeps_route_options,
     has_stripped_task_volume,
 )
-from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.access.checks import check_request
 from pyswarm.manager.access.rights import Rights, storable_as_sent
 from pyswarm.manager.api.caller import caller_rights
@@ -173,7 +172,7 @@ def _failing_decision(error: SwarmError) -> Decide:
 def service_create_decision(request: pb.CreateServiceRequest, new_id: NewId, clock: Clock, rights: Rights) -> Decide:
     """Return the decision function for a unary or streamed service creation. Raises InvalidArgument."""
     spec = as_requested(from_message(request.spec, ServiceSpec))
-    validate_service_spec(spec)
+    _validate(spec)
     as_sent, logins = _request_as_sent(request, rights), logins_in(request.logins)
 
     def decide(snapshot: Snapshot) -> Plan:
@@ -189,7 +188,7 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
     spec = as_requested(from_message(request.spec, ServiceSpec))
     if not (request.rollback or request.hold):
         try:
-            validate_service_spec(spec)
+            _validate(spec)
         except InvalidArgument as error:
             if request.removes_newer_fields or not has_stripped_task_volume(spec):
                 raise
@@ -221,6 +220,13 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
         return with_service_logins(snapshot, plan, (service.spec.name,), logins, now=clock.now())
 
     return decide
+
+
+def _validate(spec: ServiceSpec) -> None:
+    # Twenty modules, which only a leader needs, and only once it gets a write.
+    from pyswarm.common.validation.specs import validate_service_spec
+
+    validate_service_spec(spec)
 
 
 def _refuse_stripped_spec(id: str, spec: ServiceSpec, rights: Rights, error: InvalidArgument, view: Snapshot) -> Plan:
