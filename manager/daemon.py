@@ -5,7 +5,7 @@ import gc
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 import msgspec
@@ -43,11 +43,12 @@ from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.alerts.loop import drive_notifications, report_lost_leader
 from pyswarm.manager.alerts.sources import AlertSources
 from pyswarm.manager.api.caller import authorize_caller
-from pyswarm.manager.api.identity.audit import AuditServicer
 from pyswarm.manager.api.identity.ca import manager_addresses
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.audit.auditor import Auditor
+from pyswarm.manager.audit.interceptor import AuditInterceptor
 from pyswarm.manager.audit.log import AuditLogs
+from pyswarm.manager.audit.recorder import Recorder
 from pyswarm.manager.ca.renewal import check_renewable
 from pyswarm.manager.ca.signer import Signer
 from pyswarm.manager.clock.cluster_clock import ClusterClock
@@ -55,7 +56,6 @@ from pyswarm.manager.clock.monitor import ClockMonitor
 from pyswarm.manager.config import ManagerConfig, join_host_port
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateFilter
-from pyswarm.manager.leader.autoscaler import Autoscaler
 from pyswarm.manager.leader.cluster_backups import back_up_cluster
 from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
 from pyswarm.manager.leader.leadership import during_leadership, follow_addresses
@@ -77,7 +77,7 @@ from pyswarm.manager.raft.port import Member
 from pyswarm.manager.reboots.loop import drive_reboots, health_reader
 from pyswarm.manager.routes.loop import drive_routes
 from pyswarm.manager.sealing.keys import Kek, KeyFile, create_key_file, has_key_file, open_key_file
-from pyswarm.manager.servicers import build_servicers
+from pyswarm.manager.servicers import Servicers
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.checkpoints import Checkpoint
 from pyswarm.manager.store.gc_tuning import collect_periodically
@@ -93,6 +93,9 @@ from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import ManagerStatus, Node
 from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
+
+if TYPE_CHECKING:
+    from pyswarm.manager.leader.autoscaler import Autoscaler
 
 log = get_logger(__name__)
 
@@ -323,22 +326,19 @@ class ManagerDaemon:
         The unix socket starts last, because a response on it signals that the manager is ready.
         """
         config, store = self._config, self._store
-        audit = AuditServicer(
-            auditor=self._auditor,
-            store=store,
-            writer=writer,
-            consensus=engine,
-            clock=self._clock,
-            open_channel=self._open_api,
+        recorder = Recorder(
+            auditor=self._auditor, store=store, writer=writer, consensus=engine, open_channel=self._open_api
         )
+        audit = AuditInterceptor(recorder)  # must be the last interceptor of each listener
         api_forwarder = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
-        servicers = build_servicers(
-            config,
+        servicers = Servicers(
+            config=config,
             engine=engine,
             store=store,
             writer=writer,
             broker=self._broker,
-            audit=audit,
+            auditor=self._auditor,
+            recorder=recorder,
             counters=self._counters,
             pools=self._pools,
             open_channel=self._open_api,
@@ -353,6 +353,7 @@ class ManagerDaemon:
         )
         self._leaders_ca.local_renew = servicers.ca.renew
         self._alert_sources = servicers.alert_sources
+        services = servicers.by_listener()
         join_forwarder = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
         auth = partial(
             AuthInterceptor,
@@ -365,13 +366,11 @@ class ManagerDaemon:
             clock=self._clock,
         )
         duplicates = DuplicateFilter(lambda: self._dispatcher.nodes.identities if self._dispatcher else None)
-        api = build_server(
-            auth(ListenerKind.MUTUAL), servicers.mutual, interceptors=[api_forwarder, duplicates, audit.interceptor]
-        )
+        api = build_server(auth(ListenerKind.MUTUAL), services.mutual, interceptors=[api_forwarder, duplicates, audit])
         add_secure_port(api, config.api_listen, server_credentials(self._certificate_source))
         limiter = CertifyRateLimiter(lambda: manager_addresses(store.view), self._clock)
         anonymous = build_server(
-            auth(ListenerKind.BOOTSTRAP), servicers.bootstrap, interceptors=[limiter, join_forwarder, audit.interceptor]
+            auth(ListenerKind.BOOTSTRAP), services.bootstrap, interceptors=[limiter, join_forwarder, audit]
         )
         add_secure_port(anonymous, config.bootstrap_listen, bootstrap_credentials(self._certificate_source))
         for port in config.former_ports:
@@ -383,9 +382,9 @@ class ManagerDaemon:
         socket = config.paths.manager_socket
         local = await serve_unix(
             socket,
-            servicers.local,
+            services.local,
             auth_interceptor=auth(ListenerKind.LOCAL),
-            interceptors=[api_forwarder, audit.interceptor],
+            interceptors=[api_forwarder, audit],
         )
         stack.push_async_callback(local.stop, STOP_SECONDS)
         stack.callback(lambda: socket.unlink(missing_ok=True))
@@ -464,13 +463,12 @@ class ManagerDaemon:
         common: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
         dispatcher = self._dispatcher = Dispatcher(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **common)
         decision_thread = DecisionThread("decisions")
-        self._autoscaler = Autoscaler(usage=dispatcher.usage, offload=decision_thread, **common)
         alert_sources = self._alert_sources
         assert alert_sources is not None, "the servicers are built before a manager leads"
         read_health = health_reader(engine, engine.report, self._pools, self._clock)
         extra_loops = [
             dispatcher.run,
-            self._autoscaler.run,
+            lambda: self._autoscale(writer, dispatcher, decision_thread),
             lambda: follow_addresses(engine.watch_members(), writer),
             lambda: remove_dead_nodes(self._store, writer, engine, self._clock),
             lambda: raise_format(engine, self._store, writer, ping=self._ping),
@@ -495,3 +493,14 @@ class ManagerDaemon:
             log.info("no longer leading", term=term)
             self._dispatcher = self._autoscaler = None
             self._broker.end_all()
+
+    async def _autoscale(self, writer: Writer, dispatcher: Dispatcher, offload: DecisionThread) -> None:
+        """Run the autoscaler until cancelled. Its code is not imported until a service is autoscaled."""
+        while not (snapshot := self._store.view).count("scale"):
+            await self._store.wait_for_change(snapshot.version, ["scale"])
+        from pyswarm.manager.leader.autoscaler import Autoscaler
+
+        self._autoscaler = Autoscaler(
+            store=self._store, writer=writer, clock=self._clock, usage=dispatcher.usage, offload=offload
+        )
+        await self._autoscaler.run()

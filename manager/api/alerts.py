@@ -13,9 +13,6 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
     def __init__(self, sources: AlertSources) -> None:
         self._sources = sources
 
-    def add_to_server(self, server: Any) -> None:
-        alerts_pb2_grpc.add_AlertsServicer_to_server(self, server)
-
     async def ListAlerts(self, request: pb.ListAlertsRequest, context: Any) -> pb.ListAlertsResponse:
         from pyswarm.manager.alerts.detection import detect_problems
         from pyswarm.manager.alerts.firing import alert_of

@@ -8,7 +8,6 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.notifications import SEVERITIES, Destination, Silence
 from pyswarm.proto.v1 import notifications_pb2 as pb
-from pyswarm.proto.v1 import notifications_pb2_grpc
 
 
 class NotificationsServicer:
@@ -17,10 +16,6 @@ class NotificationsServicer:
         self._writer = writer
         self._consensus = consensus
         self._clock = clock
-
-    def add_to_server(self, server: Any) -> None:
-        servicer: Any = self
-        notifications_pb2_grpc.add_NotificationsServicer_to_server(servicer, server)
 
     async def AddDestination(self, request: pb.AddDestinationRequest, context: Any) -> pb.Destination:
         from pyswarm.manager.alerts.delivery import check_url

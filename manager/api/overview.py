@@ -29,9 +29,6 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
         self._consensus = consensus
         self._clock = clock
 
-    def add_to_server(self, server: Any) -> None:
-        overview_pb2_grpc.add_OverviewServicer_to_server(self, server)
-
     async def GetOverview(self, request: pb.GetOverviewRequest, context: Any) -> Any:
         from pyswarm.manager.overview.changes import Selection, select
         from pyswarm.manager.overview.counts import TaskCounter

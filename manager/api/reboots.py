@@ -47,9 +47,6 @@ class RollingRebootsServicer(reboots_pb2_grpc.RollingRebootsServicer):
         self._entropy = entropy
         self._read_health = read_health
 
-    def add_to_server(self, server: Any) -> None:
-        reboots_pb2_grpc.add_RollingRebootsServicer_to_server(self, server)
-
     async def StartReboot(self, request: pb.StartRebootRequest, context: Any) -> pb.RebootStatus:
         from pyswarm.manager.reboots.requests import start
 

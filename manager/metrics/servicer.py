@@ -48,9 +48,6 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
         self._scrape_lock = asyncio.Lock()
         """Serializes scrapes, so that together they use only one time slice per iteration of the event loop."""
 
-    def add_to_server(self, server: Any) -> None:
-        metrics_pb2_grpc.add_MetricsServicer_to_server(self, server)
-
     async def GetOwnMetrics(self, _request: pb.GetOwnMetricsRequest, _context: Any) -> pb.ManagerMetrics:
         return self._own_metrics()
 

@@ -30,9 +30,6 @@ class UsageServicer(usage_pb2_grpc.UsageServicer):
         self._clock = clock
         self._dispatcher = dispatcher
 
-    def add_to_server(self, server: Any) -> None:
-        usage_pb2_grpc.add_UsageServicer_to_server(self, server)
-
     async def GetUsage(self, request: pb.GetUsageRequest, context: Any) -> pb.GetUsageResponse:
         from pyswarm.manager.usage.query import UsageQuery
 

@@ -21,9 +21,6 @@ class VolumeReportsServicer(volume_jobs_pb2_grpc.VolumeReportsServicer):
         self._writer = writer
         self._clock = clock
 
-    def add_to_server(self, server: Any) -> None:
-        volume_jobs_pb2_grpc.add_VolumeReportsServicer_to_server(self, server)
-
     async def ReportVolumeJob(self, request: pb.VolumeJobResult, _context: Any) -> pb.ReportVolumeJobResponse:
         from pyswarm.manager.volumes.results import apply_result  # most clusters never need it
 

@@ -28,9 +28,10 @@ from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
 from pyswarm.common.rpc.tls import channel_credentials, raft_ssl_contexts, server_credentials
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.api.identity.audit import AuditServicer
 from pyswarm.manager.audit.auditor import Auditor
+from pyswarm.manager.audit.interceptor import AuditInterceptor
 from pyswarm.manager.audit.log import AuditLogs
+from pyswarm.manager.audit.recorder import Recorder
 from pyswarm.manager.main import run
 from pyswarm.manager.raft.disk.throttle import Throttle
 from pyswarm.manager.raft.engine import RaftEngine
@@ -312,14 +313,18 @@ class MemberProcess:
         )
         parts: dict[str, Any] = {"store": store, "writer": writer, "consensus": self._engine, "clock": SYSTEM_CLOCK}
         control = ControlServicer(entropy=SYSTEM_ENTROPY, **parts)
-        audit = AuditServicer(
-            auditor=auditor, open_channel=lambda peer: open_channel(peer, channel_credentials(certificates)), **parts
+        recorder = Recorder(
+            auditor=auditor,
+            store=store,
+            writer=writer,
+            consensus=self._engine,
+            open_channel=lambda peer: open_channel(peer, channel_credentials(certificates)),
         )
         gate = AuthInterceptor(ListenerKind.MUTUAL, cluster_id=self._options["cluster_id"])
         server = build_server(
             gate,
             [partial(control_pb2_grpc.add_ControlServicer_to_server, control)],
-            interceptors=[audit.interceptor] if is_audited else [],
+            interceptors=[AuditInterceptor(recorder)] if is_audited else [],
         )
         port = add_secure_port(server, address, server_credentials(certificates))
         await server.start()

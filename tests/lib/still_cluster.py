@@ -29,7 +29,7 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc
+from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, overview_pb2_grpc
 
 _OBJECTS_OF_A_WRITE = 1000
 
@@ -47,7 +47,7 @@ class StillCluster(logs_pb2_grpc.LogsServicer):
         parts: dict[str, Any] = {"store": self.store, "consensus": self.consensus, "clock": SYSTEM_CLOCK}
         control = ControlServicer(writer=self._writer, entropy=SYSTEM_ENTROPY, **parts)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
-        OverviewServicer(**parts).add_to_server(server)
+        overview_pb2_grpc.add_OverviewServicer_to_server(OverviewServicer(**parts), server)
         logs_pb2_grpc.add_LogsServicer_to_server(self, server)
 
     def write(self, *changes: Change) -> None:

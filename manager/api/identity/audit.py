@@ -12,14 +12,12 @@ from pyswarm.common.audit_record import Operation
 from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import current_caller, current_user
 from pyswarm.manager.audit.auditor import Auditor, can_replicate_records
-from pyswarm.manager.audit.interceptor import AuditInterceptor
 from pyswarm.manager.audit.merge import select_spans
 from pyswarm.manager.audit.operations import ENGINE_PREFIX, name_of_node, shorten
 from pyswarm.manager.audit.query import AuditQuery, LogSource
 from pyswarm.manager.audit.recorder import OpenChannel, Recorder
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import audit_pb2 as pb
@@ -32,30 +30,22 @@ _RECORD_ENGINE_REQUEST: Final = "/pyswarm.v1.Audit/RecordEngineRequest"
 
 
 class AuditServicer(audit_pb2_grpc.AuditServicer):
-    """`interceptor` must be the last interceptor of each of the manager's listeners."""
-
     def __init__(
         self,
         *,
         auditor: Auditor,
+        recorder: Recorder,
         store: Store,
-        writer: Writer,
         consensus: Consensus,
         clock: Clock,
         open_channel: OpenChannel,
     ) -> None:
         self._auditor = auditor
+        self._recorder = recorder
         self._store = store
         self._consensus = consensus
         self._clock = clock
         self._open_channel = open_channel
-        self.recorder = Recorder(
-            auditor=auditor, store=store, writer=writer, consensus=consensus, open_channel=open_channel
-        )
-        self.interceptor = AuditInterceptor(self.recorder)
-
-    def add_to_server(self, server: Any) -> None:
-        audit_pb2_grpc.add_AuditServicer_to_server(self, server)
 
     # -- reading
 
@@ -119,7 +109,7 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
     # -- recording
 
     async def CommitRecord(self, request: pb.CommitAuditRecordRequest, context: Any) -> pb.CommitAuditRecordResponse:
-        await self.recorder.commit(shorten(request.action), shorten(request.object))
+        await self._recorder.commit(shorten(request.action), shorten(request.object))
         return pb.CommitAuditRecordResponse()
 
     async def RecordEngineRequest(
@@ -132,7 +122,7 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
             operation = Operation(action, object)
             self._auditor.record_refusal(current_caller(), _RECORD_ENGINE_REQUEST, operation, request.refusal)
         elif (user := current_user()) is None or user.spec.role is UserRole.ADMIN:
-            await self.recorder.record(action, object)
+            await self._recorder.record(action, object)
         else:
             raise PermissionDenied(f"{action} needs an admin", remedy="Ask an admin to make this request.")
         return pb.CommitAuditRecordResponse()

@@ -13,7 +13,6 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.v1 import backup_targets_pb2 as pb
-from pyswarm.proto.v1 import backup_targets_pb2_grpc
 
 CHECK_TIMEOUT_SECONDS: Final = 60.0
 """Without this timeout, restic would retry an unreachable store for up to 15 minutes."""
@@ -25,10 +24,6 @@ class BackupTargetsServicer:
         self._writer = writer
         self._consensus = consensus
         self._clock = clock
-
-    def add_to_server(self, server: Any) -> None:
-        servicer: Any = self
-        backup_targets_pb2_grpc.add_BackupTargetsServicer_to_server(servicer, server)
 
     async def CreateBackupTarget(self, request: pb.CreateBackupTargetRequest, context: Any) -> pb.BackupTarget:
         from pyswarm.common.backup.backup_file import parse_key

@@ -26,9 +26,6 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
         self._store = store
         self._query_node = query_node
 
-    def add_to_server(self, server: Any) -> None:
-        node_storage_pb2_grpc.add_NodeStorageServicer_to_server(self, server)
-
     async def GetNodeStorage(self, request: pb.GetNodeStorageRequest, context: Any) -> pb.NodeStorageReport:
         rights = caller_rights()
         if request.totals and rights.scope is not None:

@@ -55,9 +55,6 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
         self._recorder = recorder
         self._query_node = query_node
 
-    def add_to_server(self, server: Any) -> None:
-        node_storage_pb2_grpc.add_StackVolumesServicer_to_server(self, server)
-
     async def ListStackVolumes(self, request: pb.ListStackVolumesRequest, context: Any) -> pb.ListStackVolumesResponse:
         from pyswarm.manager.volumes.stack_volumes import stack_volumes
 

@@ -19,7 +19,7 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
 from pyswarm.proto.model.volumes import VolumeOperation
 from pyswarm.proto.v1 import backup_targets_pb2 as pb
-from pyswarm.proto.v1 import backup_targets_pb2_grpc, volumes_pb2
+from pyswarm.proto.v1 import volumes_pb2
 
 if TYPE_CHECKING:
     from pyswarm.common.restic.output import ResticNode
@@ -41,10 +41,6 @@ class TargetBackupsServicer:
         self._clock = clock
         self._entropy = entropy
         self._calls_by_is_admin = {True: 0, False: 0}
-
-    def add_to_server(self, server: Any) -> None:
-        servicer: Any = self
-        backup_targets_pb2_grpc.add_TargetBackupsServicer_to_server(servicer, server)
 
     async def ListTargetVolumes(self, request: pb.BackupTargetName, context: Any) -> pb.ListTargetVolumesResponse:
         with self._limit_concurrency():

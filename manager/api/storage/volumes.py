@@ -41,9 +41,6 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         self._clock = clock
         self._entropy = entropy
 
-    def add_to_server(self, server: Any) -> None:
-        volumes_pb2_grpc.add_VolumesServicer_to_server(self, server)
-
     async def ListManagedVolumes(
         self, request: pb.ListManagedVolumesRequest, context: Any
     ) -> pb.ListManagedVolumesResponse:
