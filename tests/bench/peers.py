@@ -10,8 +10,9 @@ With one server and real workers, against Nomad only:
 - start: from submitting a service until all its replicas run on one worker.
 - loss: from a worker's power cut until its tasks run on another, and how many tasks a pause of 3 s moves.
 
-`nomad-tuned` notices a lost node as soon as pyswarm does; it has only the rows that this changes. Each measurement has
-a new cluster, in namespaces without a route out. docs/reference/performance.md says how the sides differ. Prints a
+`nomad-tuned` notices a lost node as soon as pyswarm does; it has only the rows that this changes. `floor` is the
+idle CPU time of pyswarm's managers without nodes, plus that of gRPC alone for the heartbeats. Each measurement has a
+new cluster, in namespaces without a route out. docs/reference/performance.md says how the sides differ. Prints a
 table, and as its last line one JSON object. A ratio is the peer's figure over pyswarm's: above 1, pyswarm is ahead.
 """
 
@@ -49,6 +50,7 @@ ROWS_OF_SIDE = {
     "nomad": ROWS,
     "nomad-tuned": ("footprint", "loss"),
     "kubernetes": ("placement", "footprint"),
+    "floor": ("footprint",),
 }
 LOSS_REPLICAS = 4
 SETUP_SECONDS = 180.0
@@ -246,7 +248,8 @@ async def measure_footprint(plane: ControlPlane, state: str, seconds: float) -> 
     before = total_cpu_seconds(plane)
     await asyncio.sleep(seconds)
     record(plane.directory, f"{state}_cpu_percent", 100 * (total_cpu_seconds(plane) - before) / seconds)
-    record(plane.directory, f"{state}_mib", round(sum(map(pss_mib, plane.pids())), 1))
+    if plane.has_memory_figure:
+        record(plane.directory, f"{state}_mib", round(sum(map(pss_mib, plane.pids())), 1))
 
 
 def total_cpu_seconds(plane: ControlPlane) -> float:

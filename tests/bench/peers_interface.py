@@ -31,6 +31,7 @@ class ControlPlane(ABC):
     name: ClassVar[str]
     packages: ClassVar[tuple[str, ...]] = ()
     """From conda-forge, each as NAME=VERSION."""
+    has_memory_figure: ClassVar[bool] = True
 
     def __init__(self, directory: Path) -> None:
         """`directory` is empty and on disk. The ends of its `*.log` files are printed when the side fails."""
