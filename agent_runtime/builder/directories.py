@@ -19,10 +19,9 @@ from pathlib import Path
 import msgspec
 
 from pyswarm.agent_runtime.builder.plan.eviction import Record
-from pyswarm.agent_runtime.image.layers.layer_store import remove_partial
 from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
 from pyswarm.agent_runtime.kernel.syscalls import syncfs
-from pyswarm.agent_runtime.kernel.trees import tree_bytes
+from pyswarm.agent_runtime.kernel.trees import remove_partial, tree_bytes
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.clock import Clock
 

@@ -22,11 +22,12 @@ from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
 from pyswarm.agent_runtime.image.gc.holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.in_use import ImageInUse
-from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, remove_partial
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.agent_runtime.image.registry.shared_progress import Progress, SharedProgress
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.writer import ImageWriter, image_name
+from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.common.values.image_reference import ImageReference, parse_reference

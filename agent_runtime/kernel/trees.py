@@ -45,6 +45,12 @@ def remove_tree(directory: str, *, native: bool = HAS_NATIVE) -> None:
     _remove_iteratively(directory)
 
 
+def remove_partial(path: Path) -> None:
+    """Remove a temporary directory if it exists. On failure, the next daemon tries again."""
+    with suppress(OSError):
+        remove_tree(str(path))
+
+
 def _remove_iteratively(directory: str) -> None:
     """Remove a tree by moving each subdirectory to the top level before emptying it. A container may nest millions of
     directories, so neither path lengths nor the call stack may grow with the depth.

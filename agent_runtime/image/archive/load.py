@@ -17,7 +17,7 @@ from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, disk_error
 from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
-from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, remove_partial
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import (
     chain_ids,
     check_digest,
@@ -27,6 +27,7 @@ from pyswarm.agent_runtime.image.manifest import (
     read_json,
     read_manifest,
 )
+from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.errors import InvalidArgument
 

@@ -1,19 +1,19 @@
 """Store of unpacked layers, keyed by chain id. A layer is staged, verified and then renamed into place.
 
-`staged_layer.py` adds layers. It is imported on first use, because it needs the tar and compression libraries.
+`staged_layer.py` adds layers, and `tar_split_reader.py` rebuilds their archives. Both are imported on first use,
+because they need the tar and compression libraries.
 """
 
 import hashlib
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.layers.tar_split import RecipeStore, damaged
 from pyswarm.agent_runtime.image.manifest import check_digest
-from pyswarm.agent_runtime.kernel.trees import remove_tree
+from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.common.atomic_file import sync_directory
 
 if TYPE_CHECKING:
@@ -74,10 +74,13 @@ class LayerStore:
         Raises NotFound if it was unpacked by a version that wrote no recipes. Raises WrongDigest, at the latest after
         the last chunk, if data on disk is corrupt.
         """
+        from pyswarm.agent_runtime.image.layers.tar_split_reader import rebuild_archive
+
         digest = hashlib.sha256()
-        for chunk in self.recipes.archive(diff_id, self.path(chain_id)):
-            digest.update(chunk)
-            yield chunk
+        with self.recipes.open(diff_id) as recipe:
+            for chunk in rebuild_archive(recipe, self.path(chain_id), diff_id):
+                digest.update(chunk)
+                yield chunk
         if "sha256:" + digest.hexdigest() != diff_id:
             raise damaged(diff_id, "its files have changed")
 
@@ -94,9 +97,3 @@ class LayerStore:
 
     def chain_ids(self) -> set[str]:
         return {f"sha256:{path.name}" for path in self._directory.iterdir() if not path.name.startswith(".")}
-
-
-def remove_partial(path: Path) -> None:
-    """Remove a temporary directory if it exists. On failure, the next daemon tries again."""
-    with suppress(OSError):
-        remove_tree(str(path))

@@ -4,18 +4,20 @@ import errno
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
-from typing import IO
+from typing import IO, TYPE_CHECKING
 
 from pyswarm.agent_runtime.image.content import WrongDigest, disk_error
 from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.inherit import inherit
-from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, remove_partial
 from pyswarm.agent_runtime.image.layers.replaced_files import ReplacedFiles
 from pyswarm.agent_runtime.image.layers.tar_reader import TeeReader
 from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter, rebuild_recipe
 from pyswarm.agent_runtime.kernel.syscalls import syncfs
-from pyswarm.agent_runtime.kernel.trees import directory_descriptor
+from pyswarm.agent_runtime.kernel.trees import directory_descriptor, remove_partial
+
+if TYPE_CHECKING:
+    from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 
 
 class StagedLayer:
@@ -24,7 +26,7 @@ class StagedLayer:
     The layers of a stack are extracted concurrently and committed in order: see `inherit.py`.
     """
 
-    def __init__(self, store: LayerStore, staging: Path) -> None:
+    def __init__(self, store: "LayerStore", staging: Path) -> None:
         self._store = store
         self._staging = staging
         self._recipe = store.recipes.new()

@@ -5,25 +5,18 @@ although their archives are not stored.
 
 A recipe is one zstd file per diff id. It is a sequence of records: literal bytes, then an extent of a file in the
 layer. Its last frame, which decompressors skip, holds the sizes of the archive and of its files. `tar_split_writer.py`
-writes it.
+writes it, and `tar_split_reader.py` reads its records.
 """
 
-import errno
 import io
 import os
-import stat
 import struct
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-import zstandard
-
 from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.manifest import check_digest
-from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.proto.errors import NotFound
 
 RECORD = struct.Struct("<IIQQ")
@@ -31,7 +24,6 @@ RECORD = struct.Struct("<IIQQ")
 SIZES = struct.Struct("<IIQQ")
 """A skippable zstd frame: its magic number, its length, the archive's size, and the total size of the files."""
 SKIPPABLE_MAGIC = 0x184D2A50
-CHUNK_BYTES = 1 << 20
 
 
 def damaged(diff_id: str, cause: str) -> WrongDigest:
@@ -68,12 +60,13 @@ class RecipeStore:
 
     def sizes(self, diff_id: str) -> tuple[int, int]:
         """Return the size of a layer's archive and that of the files in it. Raises NotFound."""
-        with self._open_recipe(diff_id) as file:
+        with self.open(diff_id) as file:
             file.seek(-SIZES.size, io.SEEK_END)
             _, _, archive, files = SIZES.unpack(file.read())
             return archive, files
 
-    def _open_recipe(self, diff_id: str) -> IO[bytes]:
+    def open(self, diff_id: str) -> IO[bytes]:
+        """Open a recipe for reading. Raises NotFound."""
         try:
             return self.path(diff_id).open("rb")
         except FileNotFoundError as error:
@@ -82,66 +75,3 @@ class RecipeStore:
                 "that pyswarm needs to recreate the layer's original archive",
                 remedy="Pull or load the image again: that adds the missing data.",
             ) from error
-
-    def archive(self, diff_id: str, layer: Path) -> Iterator[bytes]:
-        """Yield the archive from which `layer` was unpacked. Blocks: call it in a thread.
-
-        The caller must hash it, since files may be corrupt. Raises NotFound without a recipe, and WrongDigest if data
-        is missing.
-        """
-        with self._open_recipe(diff_id) as file:
-            directory = os.open(layer, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-            try:
-                yield from _archive(file, directory)
-            except (OSError, EOFError, zstandard.ZstdError) as error:
-                raise damaged(diff_id, str(error)) from error
-            finally:
-                os.close(directory)
-
-
-def _archive(file: IO[bytes], layer: int) -> Iterator[bytes]:
-    for literal, name, offset, size in records(file):
-        if literal:
-            yield literal
-        if name:
-            yield from read_extent(layer, name, offset, size)
-
-
-def records(recipe: IO[bytes]) -> Iterator[tuple[bytes, str, int, int]]:
-    """Yield each record's literal bytes, and the file name, offset and size of its extent. Raises EOFError."""
-    source = io.BufferedReader(zstandard.ZstdDecompressor().stream_reader(recipe), CHUNK_BYTES)
-    while head := source.read(RECORD.size):
-        literal_size, name_size, offset, size = RECORD.unpack(_check_length(head, RECORD.size))
-        literal, name = (_check_length(source.read(count), count) for count in (literal_size, name_size))
-        yield literal, os.fsdecode(name), offset, size
-
-
-def read_extent(layer: int, name: str, offset: int, size: int) -> Iterator[bytes]:
-    """Raises OSError, EOFError."""
-    file = open_file(layer, name)
-    try:
-        while size:
-            data = os.pread(file, min(size, CHUNK_BYTES), offset)
-            if not data:
-                raise EOFError(f"{name} was truncated")
-            yield data
-            offset += len(data)
-            size -= len(data)
-    finally:
-        os.close(file)
-
-
-def open_file(layer: int, name: str) -> int:
-    """Open a regular file of an unpacked layer without following any symlink. Raises OSError."""
-    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    file = openat2(layer, name, flags, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS)
-    if not stat.S_ISREG(os.fstat(file).st_mode):
-        os.close(file)
-        raise FileNotFoundError(errno.ENOENT, "not a regular file", name)
-    return file
-
-
-def _check_length(data: bytes, count: int) -> bytes:
-    if len(data) != count:
-        raise EOFError("its tar-split metadata is truncated")
-    return data

@@ -6,7 +6,8 @@ from typing import IO
 import zstandard
 
 from pyswarm.agent_runtime.image.layers.replaced_files import ReplacedFiles
-from pyswarm.agent_runtime.image.layers.tar_split import RECORD, SIZES, SKIPPABLE_MAGIC, read_extent, records
+from pyswarm.agent_runtime.image.layers.tar_split import RECORD, SIZES, SKIPPABLE_MAGIC
+from pyswarm.agent_runtime.image.layers.tar_split_reader import read_extent, records
 
 _LEVEL = 3
 _BUFFER_BYTES = 1 << 18
