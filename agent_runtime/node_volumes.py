@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import Mapping, Sequence
 
-from pyswarm.agent_runtime.bundle.build import HostInfo
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.mounts.anonymous_volumes import (
     AnonymousVolume,

@@ -4,11 +4,9 @@ Rejects configurations that could never work before anything is created. The use
 be read (`users.py`); descriptors, cgroups and mounts are created by `container/prepare.py`.
 """
 
-import posixpath
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from typing import Any
-from urllib.parse import quote
 
 import msgspec
 
@@ -27,61 +25,33 @@ from pyswarm.agent_runtime.bundle.runtime_spec import (
     Root,
     Spec,
 )
+from pyswarm.agent_runtime.bundle.spec_inputs import (
+    HostInfo,
+    absolute_path,
+    argv_of,
+    limits_of,
+    reject_nul,
+    volume_directory,
+)
 from pyswarm.agent_runtime.bundle.users import LARGEST_ID
 from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel.cgroups.limits import PERIOD_MICROSECONDS, Limits
 from pyswarm.agent_runtime.kernel.numbers import RLIMIT_NUMBERS
-from pyswarm.agent_runtime.volume import CONTAINER_VOLUMES, DATA, SUBPATH_MARK
+from pyswarm.agent_runtime.volume import SUBPATH_MARK
 from pyswarm.agent_runtime.volume.declared import mounts_of
-from pyswarm.agent_runtime.volume.origin import has_cluster_driver
 from pyswarm.common.specs.mount_target import is_reserved_target
 from pyswarm.common.specs.mount_text import PROPAGATIONS, is_tmpfs_option
 from pyswarm.common.specs.task_directory import task_volume_path
 from pyswarm.common.validation.host_settings import is_namespaced_sysctl
-from pyswarm.common.values.resolv_conf import NO_DNS_DEFAULTS, DnsDefaults
 from pyswarm.common.values.units import whole_number
-from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import OF_THE_NODE
 from pyswarm.proto.model.networks import HOST
-from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES
 from pyswarm.proto.model.spec import Ulimit
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 _UNLIMITED = 2**64 - 1
-
-
-class HostInfo(msgspec.Struct, frozen=True):
-    """Facts about this host that a container's spec depends on.
-
-    `capabilities` (the bounding set), `nofile_hard` and `oom_score_adj` are the daemon's own values; containers inherit
-    its `oom_score_adj`. `init_program` is the path of the init binary, or "" if it was not built. `containers` and
-    `volumes` are the directories in which containers and volumes are stored.
-    """
-
-    capabilities: frozenset[str]
-    nofile_hard: int
-    cgroup_parent: str
-    cgroup_v2: bool
-    init_program: str = ""
-    containers: str = ""
-    volumes: str = ""
-    oom_score_adj: int = 0
-    cgroup_names: tuple[str, ...] = ()
-    """Names of the v1 cgroups that containers see."""
-    pool_links: str = ""
-    """The directory of links to the active copies of cluster volumes (`pool/mounts.py`)."""
-    all_cgroups: tuple[str, ...] = ()
-    """Names of the v1 cgroups that privileged containers see."""
-    root: str = "/"
-    """The node's root directory, under which device paths are looked up."""
-    hostname: Callable[[], str] = str
-    dns: DnsDefaults = NO_DNS_DEFAULTS
-    ulimits: tuple[Ulimit, ...] = ()
-    """`default-ulimits` of config.toml."""
-    secrets: str = ""
-    """The directory in which the agent keeps its tasks' secrets and configs."""
 
 
 def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any], host: HostInfo) -> Spec:
@@ -100,7 +70,7 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
     spec = Spec(
         process=Process(
             args=(*((defaults.INIT_PATH, "--") if config.init else ()), *command_line(config, image)),
-            cwd=_absolute(config.dir or image.get("WorkingDir") or "/", "the working directory"),
+            cwd=absolute_path(config.dir or image.get("WorkingDir") or "/", "the working directory"),
             env=environment(config, image, hostname=hostname),
             capabilities=Capabilities(bounding=names, effective=names, permitted=names),
             rlimits=_rlimits(host),
@@ -151,13 +121,6 @@ def _oom_score(adjustment: int, host: HostInfo) -> int | None:
     return adjustment if adjustment or host.oom_score_adj < 0 else None
 
 
-def argv_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the argument vector. Overriding the entrypoint also discards the image's command."""
-    if config.entrypoint or config.no_entrypoint:
-        return (*config.entrypoint, *config.args)
-    return (*(image.get("Entrypoint") or ()), *(config.args or image.get("Cmd") or ()))
-
-
 def command_line(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the argument vector. Raises InvalidArgument if it is empty or contains a NUL."""
     argv = argv_of(config, image)
@@ -167,7 +130,7 @@ def command_line(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[
             remedy="Specify one: `pyswarm service create ... IMAGE COMMAND`, or `command:` in the stack file.",
         )
     for word in argv:
-        _reject_nul(word, "an argument")
+        reject_nul(word, "an argument")
     return tuple(argv)
 
 
@@ -178,7 +141,7 @@ def environment(config: pb.ContainerConfig, image: Mapping[str, Any], *, hostnam
         name, equals, value = line.partition("=")
         if not name:
             raise InvalidArgument(f"invalid environment variable {line!r}: empty name", remedy="Write NAME=value.")
-        _reject_nul(line, f"the environment variable {name}")
+        reject_nul(line, f"the environment variable {name}")
         if equals:
             merged[name] = value
         else:
@@ -191,18 +154,6 @@ def hostname_of(container_id: str, config: pb.ContainerConfig) -> str:
     if len(name.encode()) > 64 or "\0" in name or "/" in name:
         raise InvalidArgument(f"invalid host name {name!r}", remedy="Use at most 64 letters, digits, `-` and `.`.")
     return name
-
-
-def limits_of(limits: types.Resources) -> Limits:
-    """Raises InvalidArgument for invalid limits."""
-    if limits.nano_cpus < 0 or limits.memory_bytes < 0 or limits.pids < 0:
-        raise InvalidArgument("resource limits cannot be negative", remedy="Use 0 for no limit.")
-    if 0 < limits.memory_bytes < MEMORY_LIMIT_MIN_BYTES:
-        raise InvalidArgument(
-            f"a memory limit of {limits.memory_bytes} bytes is too small for any process",
-            remedy="Give at least 6 MiB.",
-        )
-    return Limits(limits.nano_cpus, limits.memory_bytes, limits.pids, limits.swap_bytes)
 
 
 def _resources(limits: Limits) -> Resources:
@@ -237,7 +188,7 @@ def _sysctls(config: pb.ContainerConfig) -> dict[str, str]:
     for key, value in config.sysctls.items():
         if not is_namespaced_sysctl(key) or (key.startswith(("net.", "net/")) and not has_own_network):
             raise InvalidArgument(f"sysctl {key} is not namespaced for this container", remedy="Set it on the host.")
-        _reject_nul(value, f"the sysctl {key}")
+        reject_nul(value, f"the sysctl {key}")
     return {**(defaults.SYSCTL if has_own_network else {}), **config.sysctls}
 
 
@@ -281,12 +232,12 @@ def _source(container_id: str, mount: types.Mount, host: HostInfo, task_director
     if mount.type == types.VOLUME or mount.is_task_volume:
         directory = source_directory(container_id, mount, host, task_directory)
         return f"{directory}{SUBPATH_MARK}{mount.subpath}" if mount.subpath else directory
-    return _absolute(mount.source, f"the source of the mount {mount.target}") if mount.type == types.BIND else ""
+    return absolute_path(mount.source, f"the source of the mount {mount.target}") if mount.type == types.BIND else ""
 
 
 def image_mount_directory(container_id: str, mount: types.Mount, host: HostInfo) -> str:
     """Return the directory with an image mount's own files, which stands for its source in the container's spec."""
-    _reject_nul(mount.subpath, f"the subpath of the mount {mount.target}")
+    reject_nul(mount.subpath, f"the subpath of the mount {mount.target}")
     return f"{host.containers}/{container_id}/image-mounts/{sha256(mount.target.encode()).hexdigest()[:32]}"
 
 
@@ -302,19 +253,8 @@ def source_directory(container_id: str, mount: types.Mount, host: HostInfo, task
     return task_volume_path(task_directory, mount.source)
 
 
-def volume_directory(container_id: str, mount: types.Mount, host: HostInfo) -> str:
-    """Return a volume's data directory. An anonymous volume is in the container's directory and removed with it."""
-    if mount.source:
-        check_volume_name(mount.source)
-        if has_cluster_driver(mount):
-            return f"{host.pool_links}/{mount.source}"
-        return f"{host.volumes}/{mount.source}/{DATA}"
-    target = _absolute(mount.target, "the mount target")
-    return f"{host.containers}/{container_id}/{CONTAINER_VOLUMES}/{quote(target, safe='')}"
-
-
 def _mount(mount: types.Mount, source: str, *, may_mount_dev: bool) -> Mount:
-    target = _absolute(mount.target, "the mount target")
+    target = absolute_path(mount.target, "the mount target")
     if target == "/" or is_reserved_target(target, is_bind=mount.type == types.BIND, is_privileged=may_mount_dev):
         raise InvalidArgument(f"invalid mount target {target}", remedy="Mount it elsewhere, for example under /mnt.")
     if mount.is_image:
@@ -345,16 +285,3 @@ def _bind_options(mount: types.Mount) -> tuple[str, ...]:
         propagation,
         *(flag for flag, is_set in opts.items() if is_set),
     )
-
-
-def _absolute(path: str, subject: str) -> str:
-    _reject_nul(path, subject)
-    if not path.startswith("/"):
-        raise InvalidArgument(f"{subject} {path!r} is not an absolute path", remedy="Start it with `/`.")
-    # normpath keeps two leading slashes, to which POSIX allows a special meaning.
-    return "/" + posixpath.normpath(path).lstrip("/")
-
-
-def _reject_nul(value: str, subject: str) -> None:
-    if "\0" in value:
-        raise InvalidArgument(f"{subject} contains a NUL character", remedy="Remove it.")

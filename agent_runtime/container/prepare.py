@@ -19,6 +19,7 @@ from pyswarm.agent_runtime.bundle.handover import Handover, daemon_handover
 from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, limits_of, volume_directory
 from pyswarm.agent_runtime.container import descriptors as opening
 from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
 from pyswarm.agent_runtime.container.logs.format import STDIN, STREAMS
@@ -101,7 +102,7 @@ class Preparer:
     filters: SeccompFilters
     volumes: Volumes
     pool_mounts: PoolMounts
-    host: build.HostInfo
+    host: HostInfo
     init_layers: InitLayers
     apparmor: AppArmorProfiles
     view: CgroupView | None = None
@@ -161,7 +162,7 @@ class Preparer:
         try:
             devices = self.privileges.make_cgroup(record.id, config) if _has_custom_privileges(config) else None
             if devices is None:
-                self.cgroups.create(record.id, build.limits_of(config.limits))
+                self.cgroups.create(record.id, limits_of(config.limits))
             if (extras := self.build_step_extras.get(record.id)) and extras.io_weight:
                 self.privileges.tune(record.id, types.Tuning(blkio_weight=extras.io_weight))
             return self._open_all(record, spec, opened, devices, held=held, stdin=stdin)
@@ -355,7 +356,7 @@ class Preparer:
                 if copy:
                     self.pool_mounts.populate(mount, rootfs)
             elif mount.type == types.VOLUME:
-                directory = Path(build.volume_directory(record.id, mount, self.host))
+                directory = Path(volume_directory(record.id, mount, self.host))
                 sync = record.needs_durable_volume(mount.source)
                 self.volumes.populate(directory, rootfs, mount.target, copy=copy, sync=sync)
 

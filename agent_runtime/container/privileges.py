@@ -16,9 +16,9 @@ from msgspec.structs import replace
 
 from pyswarm.agent_runtime.bundle import cgroup_files
 from pyswarm.agent_runtime.bundle import tuning as tuned
-from pyswarm.agent_runtime.bundle.build import HostInfo, limits_of
 from pyswarm.agent_runtime.bundle.docker_seccomp import seccomp_of
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, limits_of
 from pyswarm.agent_runtime.container import devices as node_devices
 from pyswarm.agent_runtime.container.record import check_id
 from pyswarm.agent_runtime.container.state_directory import StateDirectory

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import msgspec
 from google.protobuf.message import Message
 
-from pyswarm.agent_runtime.bundle.build import argv_of
+from pyswarm.agent_runtime.bundle.spec_inputs import argv_of
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import InvalidArgument

@@ -5,7 +5,7 @@ A pause is only a state of the cgroup, which outlives the daemon and the spawner
 
 import asyncio
 
-from pyswarm.agent_runtime.bundle.build import limits_of
+from pyswarm.agent_runtime.bundle.spec_inputs import limits_of
 from pyswarm.agent_runtime.container.changes import HealthChecked, LimitsUpdated, Paused, Unpaused
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.inventory import Inventory

@@ -3,21 +3,14 @@
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
-from pyswarm.agent_runtime.bundle.build import argv_of
+from pyswarm.agent_runtime.bundle.spec_inputs import argv_of
 from pyswarm.agent_runtime.container.logs.fluentd import FluentdSink
 from pyswarm.agent_runtime.container.logs.gelf import GelfSink
 from pyswarm.agent_runtime.container.logs.journal import JournalSink, field_name
 from pyswarm.agent_runtime.container.logs.relay import Sink
 from pyswarm.agent_runtime.container.logs.syslog import SyslogSink
 from pyswarm.agent_runtime.container.record import ContainerRecord
-from pyswarm.common.specs.log_settings import (
-    FLUENTD,
-    GELF,
-    JOURNALD,
-    SYSLOG,
-    LogSettings,
-    tag_of,
-)
+from pyswarm.common.specs.log_settings import FLUENTD, GELF, JOURNALD, SYSLOG, LogSettings, tag_of
 from pyswarm.common.values.container_name import container_name
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from hashlib import sha256
 from typing import NamedTuple
 
-from pyswarm.agent_runtime.bundle import build
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, volume_directory
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.volume.declared import mounts_of
 from pyswarm.proto.v1 import types_pb2 as types
@@ -23,12 +23,12 @@ class AnonymousVolume(NamedTuple):
     record: ContainerRecord
 
 
-def anonymous_volumes_of(record: ContainerRecord, host: build.HostInfo) -> list[AnonymousVolume]:
+def anonymous_volumes_of(record: ContainerRecord, host: HostInfo) -> list[AnonymousVolume]:
     return [
         AnonymousVolume(
             anonymous_volume_name(record.id, mount.target),
             mount.target,
-            build.volume_directory(record.id, mount, host),
+            volume_directory(record.id, mount, host),
             record,
         )
         for mount in mounts_of(record.config, record.created.image)

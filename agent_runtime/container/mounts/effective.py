@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.bundle import build
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, volume_directory
 from pyswarm.agent_runtime.container.mounts.anonymous_volumes import anonymous_volume_name
 from pyswarm.agent_runtime.container.record import ContainerRecord, copy_of
 from pyswarm.agent_runtime.volume.declared import mounts_of
@@ -74,14 +75,14 @@ def _mounts_from(text: str, record_of: Callable[[str], ContainerRecord]) -> Iter
 
 
 def describe_mounts(
-    record: ContainerRecord, host: build.HostInfo, driver_of: Callable[[str], str]
+    record: ContainerRecord, host: HostInfo, driver_of: Callable[[str], str]
 ) -> tuple[pb.EffectiveMount, ...]:
     """Return all mounts of a container as the API reports them. `driver_of` returns the driver of a named volume."""
     effective = []
     for mount in mounts_of(record.config, record.created.image):
         message = pb.EffectiveMount(mount=mount, directory=mount.source if mount.type == types.BIND else "")
         if mount.type == types.VOLUME:
-            message.directory = build.volume_directory(record.id, mount, host)
+            message.directory = volume_directory(record.id, mount, host)
             message.anonymous = not mount.source or mount.source in record.created.anonymous
             message.driver = mount.volume.driver or driver_of(mount.source)
             message.mount.source = mount.source or anonymous_volume_name(record.id, mount.target)

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 
 from pyswarm.agent_runtime.bundle import etc_files
-from pyswarm.agent_runtime.bundle.build import HostInfo
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.record import ContainerRecord, check_id
 from pyswarm.agent_runtime.kernel import small_files
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch

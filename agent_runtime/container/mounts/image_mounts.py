@@ -20,6 +20,7 @@ from typing import Final
 
 from pyswarm.agent_runtime.bundle import build, mount_options
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.mounts.volume_setup import create_beneath, enclosing_mount
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel import mounts, rootfs_files
@@ -37,7 +38,7 @@ SUBPATH_FILE: Final = "subpath"
 _IN_ROOT: Final = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 
 
-def image_mounts_of(record: ContainerRecord, host: build.HostInfo) -> dict[str, types.Mount]:
+def image_mounts_of(record: ContainerRecord, host: HostInfo) -> dict[str, types.Mount]:
     """Return a container's image mounts by their directories, which are their sources in its spec."""
     return {build.image_mount_directory(record.id, m, host): m for m in record.config.mounts if m.is_image}
 

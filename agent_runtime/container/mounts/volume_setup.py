@@ -14,6 +14,7 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.bundle import build
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, volume_directory
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_descriptor
@@ -44,11 +45,11 @@ def needs_setup_at_start(config: pb.ContainerConfig) -> bool:
     return any(mount.create_subpath or (config.fs_group and _needs_fs_group(mount)) for mount in config.mounts)
 
 
-def set_up_volumes(container_id: str, config: pb.ContainerConfig, host: build.HostInfo, volumes: Volumes) -> None:
+def set_up_volumes(container_id: str, config: pb.ContainerConfig, host: HostInfo, volumes: Volumes) -> None:
     """Apply `fs_group`, then create missing subpaths with the volume root's permissions. Raises SwarmError."""
     for mount in config.mounts if config.fs_group else ():
         if _needs_fs_group(mount) and not _is_shared_storage(origin := volumes.origin_of(mount.source)):
-            _apply_group_once(build.volume_directory(container_id, mount, host), mount, config, origin)
+            _apply_group_once(volume_directory(container_id, mount, host), mount, config, origin)
     for mount in config.mounts:
         if mount.create_subpath and (mount.type == types.VOLUME or mount.is_task_volume):
             directory = build.source_directory(container_id, mount, host, config.task_directory)

@@ -12,7 +12,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from pyswarm.agent_runtime.bundle import build, etc_files
+from pyswarm.agent_runtime.bundle import etc_files
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.mounts.image_mounts import SUBPATH_FILE, image_mounts_of
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.image.layers.overlay_diff import Change, ChangeKind, changes
@@ -31,7 +32,7 @@ _CACHE_SUFFIXES: Final = (".pyc", ".pid")
 _CHUNK_BYTES: Final = 1024 * 1024
 
 
-def written_files(records: Iterable[ContainerRecord], host: build.HostInfo) -> types.WrittenFiles:
+def written_files(records: Iterable[ContainerRecord], host: HostInfo) -> types.WrittenFiles:
     """Return what the containers have written. A mount that cannot be read is reported in `error`."""
     paths: set[str] = set()
     error_text = ""

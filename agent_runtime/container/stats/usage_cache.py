@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from pyswarm.agent_runtime.bundle.build import limits_of
+from pyswarm.agent_runtime.bundle.spec_inputs import limits_of
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel.cgroups import usage as cgroup_usage
 from pyswarm.agent_runtime.kernel.cgroups.limits import DEFAULT_PIDS

@@ -12,13 +12,14 @@ from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps, explain_f
 from pyswarm.agent_runtime.bundle.handover import Handover, daemon_handover
 from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec, User
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel.program_format import HEADER, OPERATION
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-HOST = build.HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
+HOST = HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
 IMAGE = {"Entrypoint": ["/entry"], "Cmd": ["serve"], "Env": ["A=1", "B=2"], "WorkingDir": "/srv"}
 
 
@@ -115,7 +116,7 @@ def test_outer_mounts_come_before_inner_ones() -> None:
 
 
 def test_capabilities_the_machine_lacks_are_left_out() -> None:
-    host = build.HostInfo(frozenset({"CAP_CHOWN"}), 1000, "p", cgroup_v2=True)
+    host = HostInfo(frozenset({"CAP_CHOWN"}), 1000, "p", cgroup_v2=True)
     spec = build.build("t", pb.ContainerConfig(image="i", args=["x"]), {}, host)
     assert spec.process.capabilities.bounding == ("CAP_CHOWN",)
     assert spec.process.rlimits[0].hard == 1000

@@ -3,12 +3,13 @@
 from pyswarm.agent_runtime.bundle import build
 from pyswarm.agent_runtime.bundle.handover import daemon_handover
 from pyswarm.agent_runtime.bundle.program_cache import program_for
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel.program import Program
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-HOST = build.HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False, cgroup_names=("memory",))
+HOST = HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False, cgroup_names=("memory",))
 
 
 def program_of(task: str, *, user: str = "") -> Program:

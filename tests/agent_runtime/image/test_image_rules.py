@@ -16,6 +16,7 @@ import pytest
 from lib.images.oci_images import digest_of, entry, folder, hard_link, layer_tar, symlink
 
 from pyswarm.agent_runtime.bundle import build, users
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.agent_runtime.image.config import normalised, read_config
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
@@ -26,7 +27,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 PAGE = Path(__file__).parents[3] / "docs/reference/images.md"
-HOST = build.HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
+HOST = HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
 Member = tuple[tarfile.TarInfo, bytes]
 
 

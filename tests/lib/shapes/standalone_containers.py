@@ -6,7 +6,7 @@ from ipaddress import IPv4Address, IPv4Network
 from lib.shapes.parts import Work, shape
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.bundle.build import HostInfo
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.mounts import effective
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.agent_runtime.kernel.cgroups.usage_details import parse_details
