@@ -17,14 +17,9 @@ from typing import Any
 import uvloop
 
 from pyswarm.agent_runtime.builder.servicer import BuilderService
-from pyswarm.agent_runtime.components import assemble
-from pyswarm.agent_runtime.container.copy_files import FileCopier
-from pyswarm.agent_runtime.container.exec.launcher import ExecLauncher
+from pyswarm.agent_runtime.components import RuntimeComponents, assemble
 from pyswarm.agent_runtime.container.images import ImageStore
-from pyswarm.agent_runtime.container.stats.collector import StatsCollector
-from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.disk import Disk
-from pyswarm.agent_runtime.image.exchange_service import ExchangeService
 from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore as RegistryImages
@@ -33,23 +28,21 @@ from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.service import RuntimeService
 from pyswarm.agent_runtime.shutdown import stop_all_containers
 from pyswarm.agent_runtime.volume.plugins import Plugins
-from pyswarm.agent_runtime.volume.servicer import VolumeDataService
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
-from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
-from pyswarm.common.rpc.server import serve_unix
+from pyswarm.common.rpc.lazy_service import lazy_service
+from pyswarm.common.rpc.server import AddServicer, serve_unix
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1 import layers_pb2, volume_jobs_pb2
 from pyswarm.proto.v1.build_pb2_grpc import add_BuilderServicer_to_server
-from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
 from pyswarm.proto.v1.runtime_pb2_grpc import add_RuntimeServicer_to_server
-from pyswarm.proto.v1.volume_jobs_pb2_grpc import add_VolumeDataServicer_to_server
 
 log = get_logger(__name__)
 
@@ -102,22 +95,19 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         parts = await assemble(paths, config, open_images, tasks)
         inventory, cgroups = parts.inventory, parts.cgroups
         await parts.protection.enforce(parts.spawner.pid)
-        execs = ExecLauncher(parts.preparer, parts.spawner, inventory.open_for_exec, SYSTEM_ENTROPY)
-        updater = ContainerUpdater(inventory, parts.locks, parts.preparer)
-        statistics = StatsCollector(inventory, cgroups, SYSTEM_CLOCK)
-        files = FileCopier(parts.locks, parts.preparer, parts.mounted)
-        volumes = NodeVolumes(parts.volumes, Plugins(str(paths.volumes)), inventory, parts.preparer.host)
+        volumes = NodeVolumes(parts.volumes, Plugins(str(paths.volumes)), inventory, parts.host)
         image_gc = None
         if isinstance(parts.images, RegistryImages):
             image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
         disk = Disk(parts.images, inventory, volumes, image_gc)
-        service = RuntimeService(parts, execs, updater, statistics, files, volumes, disk, tasks)
-        builder = BuilderService(paths.runtime / "build", config, parts, updater, tasks)
-        services = [partial(add_RuntimeServicer_to_server, service), partial(add_BuilderServicer_to_server, builder)]
-        exchange = ExchangeService(lambda: parts.images.exchange, serves=config.images_peers)
-        services.append(partial(add_LayerExchangeServicer_to_server, exchange))
-        volume_data = VolumeDataService(parts, paths.runtime / "restic-cache")
-        services.append(partial(add_VolumeDataServicer_to_server, volume_data))
+        service = RuntimeService(parts, volumes, disk, tasks)
+        builder = BuilderService(paths.runtime / "build", config, parts, tasks)
+        services: list[AddServicer] = [
+            partial(add_RuntimeServicer_to_server, service),
+            partial(add_BuilderServicer_to_server, builder),
+            lazy_service(layers_pb2, "LayerExchange", partial(_exchange_service, parts)),
+            lazy_service(volume_jobs_pb2, "VolumeData", partial(_volume_data_service, parts)),
+        ]
         server = await serve_unix(paths.runtime_socket, services)
         log.info("serving", socket=paths.runtime_socket, cgroups=cgroups.layout.version, containers=len(inventory))
         # Everything allocated so far is long-lived, so the garbage collector need not scan it again.
@@ -137,6 +127,18 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         service.close()
         await builder.close()
         parts.close()
+
+
+def _exchange_service(parts: RuntimeComponents) -> object:
+    from pyswarm.agent_runtime.image.exchange_service import ExchangeService
+
+    return ExchangeService(lambda: parts.images.exchange, serves=parts.config.images_peers)
+
+
+def _volume_data_service(parts: RuntimeComponents) -> object:
+    from pyswarm.agent_runtime.volume.servicer import VolumeDataService
+
+    return VolumeDataService(parts, parts.paths.runtime / "restic-cache")
 
 
 if __name__ == "__main__":

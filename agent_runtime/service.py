@@ -1,74 +1,70 @@
-"""The gRPC servicer of the Runtime service. It raises errors, which common/rpc converts to statuses."""
+"""The gRPC servicer of the Runtime service. It raises errors, which common/rpc converts to statuses.
+
+The code for execs, attaching, logs, file copies and statistics is imported at the first call that needs it.
+"""
 
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
-from typing import Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
-import grpc
 import msgspec
 
 from pyswarm.agent_runtime.components import RuntimeComponents
-from pyswarm.agent_runtime.container.attach.attachment import Attachment
-from pyswarm.agent_runtime.container.attach.restartable import RestartableAttachment
-from pyswarm.agent_runtime.container.copy_files import FileCopier
-from pyswarm.agent_runtime.container.exec.launcher import CannotExecute, ExecLauncher, ExecProcess
-from pyswarm.agent_runtime.container.exec.session import ExecSession
-from pyswarm.agent_runtime.container.exec.streams import ExecStreams
-from pyswarm.agent_runtime.container.logs.records import log_records
-from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerRecord
-from pyswarm.agent_runtime.container.stats.collector import StatsCollector
-from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.disk import Disk
 from pyswarm.agent_runtime.image.in_use import ImageInUse, used_by
 from pyswarm.agent_runtime.kernel.cgroups.custom import missing_features
-from pyswarm.agent_runtime.kernel.process import exit_code
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.progress import stream_progress
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.log import get_logger
 from pyswarm.common.rules.runtime_features import RELAYED_BUILDS, RUNTIME_FEATURES
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
-from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc as rpc
 from pyswarm.proto.v1 import types_pb2 as types
 from pyswarm.proto.version import VERSION
 
-log = get_logger(__name__)
+if TYPE_CHECKING:
+    from pyswarm.agent_runtime.container.copy_files import FileCopier
+    from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
+    from pyswarm.agent_runtime.container.stats.collector import StatsCollector
 
 
 class RuntimeService(rpc.RuntimeServicer):
     """Images and containers of this node; `tasks` owns the pulls in progress."""
 
-    def __init__(
-        self,
-        parts: RuntimeComponents,
-        execs: ExecLauncher,
-        updater: ContainerUpdater,
-        statistics: StatsCollector,
-        files: FileCopier,
-        volumes: NodeVolumes,
-        disk: Disk,
-        tasks: asyncio.TaskGroup,
-    ) -> None:
+    def __init__(self, parts: RuntimeComponents, volumes: NodeVolumes, disk: Disk, tasks: asyncio.TaskGroup) -> None:
+        self._parts = parts
         self._inventory = parts.inventory
-        self._containers = parts.containers
-        self._stopping = parts.stopping
-        self._updater = updater
-        self._statistics = statistics
-        self._execs = execs
-        self._files = files
         self._disk = disk
-        self._sessions: set[asyncio.Task[None]] = set()
         self._images = parts.images
         self._volumes = volumes
         self._missing_features = sorted(missing_features(parts.cgroups))
         self._cgroup_version = parts.cgroups.layout.version
-        self._apparmor = parts.preparer.apparmor
-        self._host = parts.preparer.host
+        self._apparmor = parts.apparmor
+        self._host = parts.host
         self._tasks = tasks
+
+    @cached_property
+    def _process_calls(self) -> "ProcessCalls":
+        from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
+
+        parts = self._parts
+        return ProcessCalls(parts.inventory, parts.preparer, parts.spawner, parts.stopping, self._tasks)
+
+    @cached_property
+    def _files(self) -> "FileCopier":
+        from pyswarm.agent_runtime.container.copy_files import FileCopier
+
+        return FileCopier(self._parts.locks, self._parts.preparer, self._parts.mounted)
+
+    @cached_property
+    def _statistics(self) -> "StatsCollector":
+        from pyswarm.agent_runtime.container.stats.collector import StatsCollector
+
+        return StatsCollector(self._inventory, self._parts.cgroups, SYSTEM_CLOCK)
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
         return pb.RuntimeVersion(
@@ -204,38 +200,38 @@ class RuntimeService(rpc.RuntimeServicer):
         return pb.RemoveVolumeResponse()
 
     async def CreateContainer(self, request: pb.CreateContainerRequest, context: Any) -> pb.Container:
-        return await self._containers.create(request.id, request.config)
+        return await self._parts.containers.create(request.id, request.config)
 
     async def StartContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
-        return await self._containers.start(request.id)
+        return await self._parts.containers.start(request.id)
 
     async def StartContainerIn(self, request: pb.StartContainerInRequest, context: Any) -> pb.Container:
-        return await self._containers.start(request.id, request)
+        return await self._parts.containers.start(request.id, request)
 
     async def NoteFailedStart(self, request: pb.NoteFailedStartRequest, context: Any) -> pb.Container:
-        return await self._containers.note_failed_start(request.id, request.error)
+        return await self._parts.containers.note_failed_start(request.id, request.error)
 
     async def GetContainerInTurn(self, request: pb.ContainerId, context: Any) -> pb.Container:
-        return await self._containers.get_when_idle(request.id)
+        return await self._parts.containers.get_when_idle(request.id)
 
     async def RenameContainer(self, request: pb.RenameContainerRequest, context: Any) -> pb.Container:
-        return await self._containers.rename(request.id, request.name)
+        return await self._parts.containers.rename(request.id, request.name)
 
     async def ResizeContainer(self, request: pb.ResizeContainerRequest, context: Any) -> pb.Container:
-        return self._containers.resize(request.id, request.size)
+        return self._parts.containers.resize(request.id, request.size)
 
     async def RunContainer(self, request: pb.RunContainerRequest, context: Any) -> pb.Container:
-        return await self._containers.run(request.id, request.config, remove=request.remove)
+        return await self._parts.containers.run(request.id, request.config, remove=request.remove)
 
     async def StopContainer(self, request: pb.StopContainerRequest, context: Any) -> pb.Container:
         grace = None if request.use_default_grace else request.grace_seconds
-        return await self._stopping.stop(request.id, grace, request.signal)
+        return await self._parts.stopping.stop(request.id, grace, request.signal)
 
     async def KillContainer(self, request: pb.KillContainerRequest, context: Any) -> pb.Container:
-        return await self._stopping.kill(request.id, request.signal)
+        return await self._parts.stopping.kill(request.id, request.signal)
 
     async def RemoveContainer(self, request: pb.RemoveContainerRequest, context: Any) -> pb.RemoveContainerResponse:
-        await self._containers.remove(request.id, force=request.force, with_volumes=request.with_volumes)
+        await self._parts.containers.remove(request.id, force=request.force, with_volumes=request.with_volumes)
         return pb.RemoveContainerResponse()
 
     async def GetContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
@@ -245,7 +241,7 @@ class RuntimeService(rpc.RuntimeServicer):
         return self._inventory.list_response()
 
     async def WaitContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
-        return await self._containers.wait(request.id)
+        return await self._parts.containers.wait(request.id)
 
     async def WatchContainers(self, request: pb.WatchContainersRequest, context: Any) -> AsyncIterator[pb.Container]:
         async for container in self._inventory.watch():
@@ -268,19 +264,19 @@ class RuntimeService(rpc.RuntimeServicer):
         return pb.WriteFilesResponse()
 
     async def PauseContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
-        return await self._updater.pause(request.id)
+        return await self._parts.updater.pause(request.id)
 
     async def UnpauseContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
-        return await self._updater.unpause(request.id)
+        return await self._parts.updater.unpause(request.id)
 
     async def UpdateContainer(self, request: pb.UpdateContainerRequest, context: Any) -> pb.Container:
-        return await self._updater.update(request)
+        return await self._parts.updater.update(request)
 
     async def UpdateContainerNetwork(self, request: pb.UpdateContainerNetworkRequest, context: Any) -> pb.Container:
-        return await self._updater.update_network(request)
+        return await self._parts.updater.update_network(request)
 
     async def ReportHealth(self, request: pb.ReportHealthRequest, context: Any) -> pb.Container:
-        return self._updater.report_health(request.id, request.health)
+        return self._parts.updater.report_health(request.id, request.health)
 
     async def GetStats(self, request: pb.GetStatsRequest, context: Any) -> pb.GetStatsResponse:
         return await self._statistics.usage(request.ids, pressure=request.pressure, details=request.details)
@@ -303,46 +299,9 @@ class RuntimeService(rpc.RuntimeServicer):
     async def ExecContainer(
         self, request_iterator: AsyncIterator[pb.ExecInput], context: Any
     ) -> AsyncIterator[pb.ExecOutput]:
-        inputs = aiter(request_iterator)
-        config = (await anext(inputs, pb.ExecInput())).start
-        record = self._inventory.record(config.container)
-        streams = ExecStreams(tty=config.tty, stdin=config.stdin and not config.detach)
-        try:
-            streams.resize(config.size.rows, config.size.columns)
-            exec_process = await self._execs.start(config, streams)
-        except CannotExecute as error:
-            streams.close()
-            yield pb.ExecOutput(end=pb.ExecEnd(exit_code=error.exit_code, error=error.reason))
-            return
-        except BaseException:
-            streams.close()
-            raise
-        self._emit_exec_events(config, record, exec_process)
-        session = ExecSession(exec_process, streams, self._tasks, timeout_seconds=config.timeout_seconds or None)
-        self._sessions.add(session.task)
-        session.task.add_done_callback(self._sessions.discard)
-        feed_task = self._tasks.create_task(_feed(session, inputs))
-        try:
-            yield pb.ExecOutput(pid=exec_process.process.pid)
-            if not config.detach:
-                async for output in session.outputs():
-                    yield output
-        finally:
-            feed_task.cancel()
-            session.abandon()
-
-    def _emit_exec_events(self, config: pb.ExecConfig, record: ContainerRecord, exec_process: ExecProcess) -> None:
-        events = self._inventory.events
-        attributes = {"command": " ".join(config.args)} | ({"execID": config.id} if config.id else {})
-        events.emit("exec_start", record, **attributes)
-
-        def report_exit(ended: asyncio.Future[int | None]) -> None:
-            if not ended.cancelled():
-                status = ended.result()
-                code = LOST_EXIT_CODE if status is None else exit_code(status)
-                events.emit("exec_die", record, **attributes, exitCode=code)
-
-        exec_process.ended.add_done_callback(report_exit)
+        async with aclosing(self._process_calls.execute(aiter(request_iterator))) as outputs:
+            async for output in outputs:
+                yield output
 
     async def WatchEvents(self, request: pb.WatchEventsRequest, context: Any) -> AsyncIterator[pb.ContainerEvent]:
         async for event in self._inventory.events.listen(request.since, request.until, all_kinds=request.all_kinds):
@@ -358,33 +317,19 @@ class RuntimeService(rpc.RuntimeServicer):
     async def AttachContainer(
         self, request_iterator: AsyncIterator[pb.ExecInput], context: Any
     ) -> AsyncIterator[pb.ExecOutput]:
-        inputs = aiter(request_iterator)
-        config = (await anext(inputs, pb.ExecInput())).attach
-        entry = self._inventory.entry(config.container)
-        attachment_class = RestartableAttachment if entry.record.config.restartable else Attachment
-        attachment = attachment_class(entry, config, self._stopping.kill, self._inventory.events)
-        feed_task = self._tasks.create_task(_feed(attachment, inputs))
-        try:
-            async for output in attachment.outputs():
+        async with aclosing(self._process_calls.attach(aiter(request_iterator))) as outputs:
+            async for output in outputs:
                 yield output
-        finally:
-            feed_task.cancel()
-            attachment.close()
 
     def close(self) -> None:
         """Detach from running exec processes; they keep running."""
-        for session in self._sessions:
-            session.cancel()
+        if "_process_calls" in vars(self):
+            self._process_calls.close()
 
     async def ReadLogs(self, request: pb.ReadLogsRequest, context: Any) -> AsyncIterator[pb.LogRecord]:
+        from pyswarm.agent_runtime.container.logs.records import log_records
+
         records = log_records(self._inventory.entry(request.id), request, now=SYSTEM_CLOCK.now())
         async with aclosing(records):
             async for record in records:
                 yield record
-
-
-async def _feed(session: ExecSession | Attachment | RestartableAttachment, inputs: AsyncIterator[pb.ExecInput]) -> None:
-    try:
-        await session.feed(inputs)
-    except (SwarmError, grpc.RpcError, OSError) as error:
-        log.info("the input of a process ended early", error=error)

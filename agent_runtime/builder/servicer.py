@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm.agent_runtime.builder.markers import BUILD_LABEL, PAUSED
 from pyswarm.agent_runtime.components import RuntimeComponents
-from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.image.registry import lazy_aiohttp
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
@@ -32,17 +31,11 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
     """Serves the Builder RPCs. Builds run in the task group `tasks`."""
 
     def __init__(
-        self,
-        directory: Path,
-        settings: NodeSettings,
-        parts: RuntimeComponents,
-        updater: ContainerUpdater,
-        tasks: asyncio.TaskGroup,
+        self, directory: Path, settings: NodeSettings, parts: RuntimeComponents, tasks: asyncio.TaskGroup
     ) -> None:
         self._directory = directory
         self._settings = settings
         self._parts = parts
-        self._updater = updater
         self._tasks = tasks
         containers = [entry.record.id for entry in parts.inventory if BUILD_LABEL in entry.record.config.labels]
         self._cleanup_task = tasks.create_task(self._clean_up(containers, list(directory.glob("scratch/*"))))
@@ -51,7 +44,7 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
         try:
             for marker in (path for path in scratches if path.name.startswith(PAUSED)):
                 with suppress(FailedPrecondition, NotFound):
-                    await self._updater.unpause(marker.name.removeprefix(PAUSED))
+                    await self._parts.updater.unpause(marker.name.removeprefix(PAUSED))
                 marker.unlink()
             for container_id in containers:
                 with suppress(NotFound):
@@ -66,7 +59,7 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
         lazy_aiohttp.load()  # before the builder imports it directly
         from pyswarm.agent_runtime.builder.handlers import BuildHandlers
 
-        return BuildHandlers(self._directory, self._settings, self._parts, self._updater, self._tasks)
+        return BuildHandlers(self._directory, self._settings, self._parts, self._parts.updater, self._tasks)
 
     async def close(self) -> None:
         """Stop running builds while their containers can still be removed."""

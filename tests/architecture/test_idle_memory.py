@@ -20,6 +20,16 @@ _NOT_FOR_THE_RUNTIME = {
     "http.client",
     "pyswarm.common.dockerfile",
     "pyswarm.agent_runtime.container.spawner.spawner",
+    "tarfile",
+    "zstandard",
+    "pyswarm.agent_runtime.bundle.runtime_spec",
+    "pyswarm.agent_runtime.container.entry",
+    "pyswarm.agent_runtime.container.prepare",
+    "pyswarm.agent_runtime.image.downloads",
+    "pyswarm.agent_runtime.image.registry.client",
+    "pyswarm.agent_runtime.kernel.cgroups.usage",
+    "pyswarm.proto.v1.layers_pb2_grpc",
+    "pyswarm.proto.v1.volume_jobs_pb2_grpc",
 }
 _OF_CERTIFICATES = {"cryptography", "pysyncobj"}
 _BEYOND_THE_STANDARD_LIBRARY = {"_ssl", "_hashlib", "msgspec", "google", "grpc", "uvloop", "aiohttp"}
@@ -53,6 +63,17 @@ def test_an_idle_daemon_imports_no_heavy_module_it_does_not_need(main: str):
     loaded = set(done.stdout.splitlines()[-1].split())
     assert "asyncio" in loaded
     assert loaded & (heavy | _FOR_OTHERS | _PURE_PYTHON_PROTOBUF) == set()
+
+
+def test_a_runtime_with_containers_imports_no_feature_that_they_do_not_use():
+    later = ("agent_runtime.container_components", "agent_runtime.container.stats.collector")
+    done = subprocess.run(
+        [sys.executable, "-c", LOADED, "agent_runtime.main", *later], capture_output=True, text=True, check=True
+    )
+    loaded = {name.removeprefix("pyswarm.agent_runtime.") for name in done.stdout.splitlines()[-1].split()}
+    assert "container.launch" in loaded
+    unused = {"container.copy_files", "container.exec.launcher", "container.logs.sinks", "image.registry.client"}
+    assert loaded & {*unused, "gzip", "tarfile", "zstandard"} == set()
 
 
 def test_the_runtime_starts_without_argparse_and_ca_certificates(tmp_path: Path):

@@ -6,6 +6,7 @@ container. The daemon is unaware of this. Steps are counted from one SIGUSR2 to 
 standard error.
 """
 
+import importlib
 import os
 import signal
 import sys
@@ -26,6 +27,11 @@ _UNAUDITED = {
     btrfs: "create_subvolume snapshot delete_subvolume set_read_only set_limit enable_quotas resize_to_device",
     populate: "syscall",
 }
+_LOADED_ON_FIRST_USE = (
+    "container_components", "container.copy_files", "container.exec.calls", "container.logs.records",
+    "container.stats.collector", "image.archive.load", "image.exchange_service", "image.layers.staged_layer",
+    "image.layers.tar_split_reader", "image.registry.remote", "volume.servicer",
+)  # fmt: skip
 
 
 class _Killer:
@@ -81,6 +87,12 @@ def _changes_nothing(event: str, given: tuple[Any, ...]) -> bool:
     if event == "os.mkdir":
         return os.path.isabs(given[0]) and os.path.isdir(given[0])
     return event in _LOOKS or (event == "open" and not given[2] & (os.O_ACCMODE | os.O_CREAT))
+
+
+def load_runtime_modules() -> None:
+    """Import what the runtime would import on first use, so that reading its files does not count as steps."""
+    for name in _LOADED_ON_FIRST_USE:
+        importlib.import_module(f"pyswarm.agent_runtime.{name}")
 
 
 def install(*, only_changes: bool = False) -> None:

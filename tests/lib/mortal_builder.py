@@ -22,6 +22,7 @@ if __name__ == "__main__":
     import pyswarm.agent_runtime.volume.backup.jobs  # noqa: F401 - else their files would be steps
     from pyswarm.agent_runtime.main import main
 
+    kill_at_step.load_runtime_modules()
     for line in sys.stdin:
         if (pid := os.fork()) == 0:
             os.environ[kill_at_step.VARIABLE] = line

@@ -73,6 +73,8 @@ class DirectoryImages:
 
 
 if __name__ == "__main__":
+    if kill_at_step.VARIABLE in os.environ:
+        kill_at_step.load_runtime_modules()
     kill_at_step.install()
     if OLD_KERNEL in os.environ:
         process.kernel_version = lambda: (6, 1)

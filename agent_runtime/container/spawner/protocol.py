@@ -50,6 +50,7 @@ import socket
 import termios
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
 VERSION = 2
@@ -59,7 +60,6 @@ MAX_DESCRIPTORS = 250
 
 _encoder = json.JSONEncoder(separators=(",", ":"))
 _ANCILLARY_BYTES = socket.CMSG_LEN(MAX_DESCRIPTORS * 4)
-_receive_buffer = bytearray(LARGEST_MESSAGE_BYTES)
 """Reused for each message: allocating and freeing this much memory costs more than handling the message."""
 
 _RECORD_BYTES = 256
@@ -89,7 +89,8 @@ def receive(
 
     Returns all descriptors or none: none if this process has too many open to receive them.
     """
-    length, ancillary, flags, _ = connection.recvmsg_into([_receive_buffer], _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
+    buffer = _receive_buffer()
+    length, ancillary, flags, _ = connection.recvmsg_into([buffer], _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
     descriptors = array.array("i")
     for level, kind, data in ancillary:
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
@@ -97,7 +98,12 @@ def receive(
     if flags & socket.MSG_CTRUNC:
         while descriptors:
             os.close(descriptors.pop())
-    return (decode(_receive_buffer[:length]) if length else None), list(descriptors)
+    return (decode(buffer[:length]) if length else None), list(descriptors)
+
+
+@cache
+def _receive_buffer() -> bytearray:
+    return bytearray(LARGEST_MESSAGE_BYTES)
 
 
 def release_barrier(barrier: int) -> None:
