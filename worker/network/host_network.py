@@ -32,14 +32,14 @@ from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
 from pyswarm.worker.network.host.ports import check_ports
 from pyswarm.worker.network.mesh.engine_ports import engine_port_of, has_engine_shares
 from pyswarm.worker.network.periodic_repair import repair_periodically
-from pyswarm.worker.network.standalone.access_rules import ContainerAccess
-from pyswarm.worker.network.standalone.sandbox import Sandbox
 from pyswarm.worker.network.views import Changes, Views
 
 __all__ = ["DEFAULT_OPTIONS", "AttachOptions", "Attachment", "NodeNetwork", "Ports"]
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.mesh.engine_prober import EngineProber
+    from pyswarm.worker.network.standalone.access_rules import ContainerAccess
+    from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 log = get_logger(__name__)
 
@@ -124,7 +124,7 @@ class NodeNetwork:
         if task_id in self._addresses.held and options != previous:
             self._addresses.assign(task_id, self.address_of(task_id), options)
 
-    async def start(self, expected: Mapping[str, Ports], sandboxes: Collection[Sandbox] = ()) -> None:
+    async def start(self, expected: Mapping[str, Ports], sandboxes: Collection["Sandbox"] = ()) -> None:
         """Create the bridge, keep the `expected` tasks (open ports by id) and the `sandboxes`, and remove the rest.
 
         The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
@@ -223,11 +223,11 @@ class NodeNetwork:
         """Return the open ports by task id."""
         return self._published
 
-    async def set_access(self, container_id: str, access: ContainerAccess) -> None:
+    async def set_access(self, container_id: str, access: "ContainerAccess") -> None:
         """Set a standalone container's published ports."""
         await self._run(lambda: self._side.host_access.put(container_id, access))
 
-    async def set_bridge_ports(self, sandbox: Sandbox, *, adds_links: bool) -> None:
+    async def set_bridge_ports(self, sandbox: "Sandbox", *, adds_links: bool) -> None:
         """Set a standalone container's links to local networks. Without `adds_links`, only change and remove them."""
         await self._run(lambda: self._side.local_bridges.put(sandbox, adds_links=adds_links))
 

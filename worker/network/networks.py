@@ -8,9 +8,12 @@ import asyncio
 import socket
 from collections.abc import Collection, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.common.values.resolv_conf import DnsDefaults
+from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.network_views import NetworkSettings
@@ -39,12 +42,14 @@ from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
 from pyswarm.worker.network.port_map import exempt_from_port_maps, map_ports
 from pyswarm.worker.network.socket_tables import has_connection, has_listener, listeners_of, read_listeners
-from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
-from pyswarm.worker.network.standalone.sandbox import join_update, shadowed_port_problems
 from pyswarm.worker.network.updates import NetworkUpdate
 from pyswarm.worker.network.view_file import ViewFile
 from pyswarm.worker.network.view_sync import ViewSync
 from pyswarm.worker.network.views import Views
+
+if TYPE_CHECKING:
+    from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
+    from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 
 class Networks:
@@ -65,6 +70,7 @@ class Networks:
         is_in_cluster: bool = True,
         is_usable: asyncio.Event | None = None,
     ) -> None:
+        self._paths = paths
         self._host = NodeNetwork.of_node(paths, settings, data_path, has_tasks=is_in_cluster)
         self._overlay = OnDemandOverlay(paths, data_path)
         self._dns = OnDemandDns(paths, DnsDefaults(settings.dns, settings.dns_search))
@@ -78,7 +84,10 @@ class Networks:
         # The guard must know a peer before its packets are accepted, and DNS must not return an unreachable address.
         followers = (self._guard, self._overlay, self._host, self._dns, self._connected, self._prober)
         self._view_sync = ViewSync(self._file if is_in_cluster else None, followers)
-        self.standalone = StandaloneSandboxes(paths, self._host, self._overlay, self._dns, self._view_sync)
+        self._standalone: StandaloneSandboxes | None = None
+        self._has_standalone = asyncio.Event()
+        if any(list_matching(paths.own_networks, "*.json")):
+            self._load_standalone()
         self.is_usable = is_usable or asyncio.Event()
         """For standalone containers: set from `start` until `remove_everything`."""
         self.standalone_lock = asyncio.Lock()
@@ -90,12 +99,13 @@ class Networks:
         for request in expected:
             if request.is_proxy:
                 self._host.update_proxy_options(request.id)
-        await self._host.start(
-            {request.id: ports for request, ports in expected.items()}, self.standalone.with_namespace().values()
-        )
+        standalone = self._standalone
+        sandboxes = standalone.with_namespace().values() if standalone is not None else ()
+        await self._host.start({request.id: ports for request, ports in expected.items()}, sandboxes)
         await self._host.set_reached(frozenset())
-        await self._view_sync.start(join_update(self.standalone.by_id.values(), Views()))
-        await self.standalone.repair()
+        await self._view_sync.start(standalone.local_networks() if standalone is not None else None)
+        if standalone is not None or any(map(is_standalone_id, await self._overlay.attached_networks())):
+            await self.standalone.repair()
         self.is_usable.set()
 
     async def run(self) -> None:
@@ -103,8 +113,10 @@ class Networks:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._view_sync.run(), name="follow-views")
             group.create_task(repair_on_table_deletion(self._host.resync, self._guard.resync), name="monitor-ruleset")
-            for part in (self._guard, self._overlay, self._host, self._dns, self._prober, self.standalone.proxy):
+            for part in (self._guard, self._overlay, self._host, self._dns, self._prober):
                 group.create_task(part.run(), name=f"run-{type(part).__name__}")
+            await self._has_standalone.wait()
+            await self.standalone.proxy.run()
 
     # -- updates from the managers, and reports to them
 
@@ -140,7 +152,7 @@ class Networks:
         return sorted(self._connected.standalone_endpoints)
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
-        shadowed = shadowed_port_problems(self.standalone.by_id.values(), self.views.mesh.shares.values())
+        shadowed = self._standalone.problems() if self._standalone is not None else ()
         probed = self._prober.loaded.problems() if self._prober.loaded is not None else ()
         return (*self._view_sync.problems(), *self._host.problems(), *shadowed, *probed)
 
@@ -159,6 +171,11 @@ class Networks:
     @property
     def host(self) -> NodeNetwork:
         return self._host
+
+    @property
+    def standalone(self) -> "StandaloneSandboxes":
+        """Loaded on first use, unless the previous worker left sandboxes."""
+        return self._standalone or self._load_standalone()
 
     @property
     def requests(self) -> Mapping[str, NetworkRequest]:
@@ -313,10 +330,10 @@ class Networks:
         Standalone containers keep everything except the cluster's networks.
         """
         async with self.standalone_lock:
-            if self.standalone.by_id and not self.is_usable.is_set():
+            if self._sandboxes and not self.is_usable.is_set():
                 await self.start({})
             self.is_usable.clear()
-            await (self._remove_cluster() if self.standalone.by_id else self._remove_all())
+            await (self._remove_cluster() if self._sandboxes else self._remove_all())
 
     async def _remove_cluster(self) -> None:
         await self.standalone.leave_cluster()
@@ -339,8 +356,21 @@ class Networks:
 
     async def close(self) -> None:
         """Close the kernel sockets; the configuration stays."""
-        for part in (self.standalone.proxy, self._prober, self._dns, self._overlay, self._guard, self._host):
+        if self._standalone is not None:
+            await self._standalone.proxy.close()
+        for part in (self._prober, self._dns, self._overlay, self._guard, self._host):
             await part.close()
+
+    @property
+    def _sandboxes(self) -> Mapping[str, "Sandbox"]:
+        return self._standalone.by_id if self._standalone is not None else {}
+
+    def _load_standalone(self) -> "StandaloneSandboxes":
+        from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
+
+        self._standalone = StandaloneSandboxes(self._paths, self._host, self._overlay, self._dns, self._view_sync)
+        self._has_standalone.set()
+        return self._standalone
 
     async def _set_unreachable(self, unreachable: frozenset[PeerPath]) -> None:
         in_mesh = frozenset(path for path in unreachable if path.tunnel is Tunnel.MESH)
@@ -349,7 +379,7 @@ class Networks:
 
     def _check_not_allocated(self, ports: Ports) -> None:
         requested = {(split_bound_protocol(protocol)[0], number) for protocol, number, _ in ports}
-        for sandbox in self.standalone.by_id.values() if requested else ():
+        for sandbox in self._sandboxes.values() if requested else ():
             for port in sandbox.ports:
                 if (port.protocol, port.host_port) in requested:
                     raise AlreadyExists(

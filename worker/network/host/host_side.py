@@ -20,6 +20,7 @@ from pyswarm.worker.network.host.bridge_rules import BridgeRules, SetMember
 from pyswarm.worker.network.host.isolation import IsolatedContainer
 from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.host.plan import (
+    ACCESS_TABLES,
     FAMILIES,
     IPV4,
     IPV6,
@@ -32,20 +33,18 @@ from pyswarm.worker.network.host.plan import (
 )
 from pyswarm.worker.network.host.ports import Port, PortTargets, opened, table_of
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
-from pyswarm.worker.network.kernel import dumps
+from pyswarm.worker.network.kernel import dumps, scripts
 from pyswarm.worker.network.kernel.nft_monitor import MonitoredPacketFilter
 from pyswarm.worker.network.mesh.on_demand import OnDemandMesh
 from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
 from pyswarm.worker.network.periodic_repair import log_restored, run_all
 from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
-from pyswarm.worker.network.standalone.access_rules import TABLES as ACCESS_TABLES
-from pyswarm.worker.network.standalone.access_rules import access_of
-from pyswarm.worker.network.standalone.host_access import HostAccess
-from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.local_bridges.local_bridges import LocalBridges
     from pyswarm.worker.network.mesh.mesh import Mesh
+    from pyswarm.worker.network.standalone.host_access import HostAccess
+    from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 _NO_PORTS: PortTargets = frozenset()
 _BRIDGE_TABLES = (*map(table_of, FAMILIES), *isolation.TABLES)
@@ -116,7 +115,7 @@ class HostSide:
         )
         self._flows = TrackedFlows()
         self.mesh = OnDemandMesh(self._create_mesh)
-        self.host_access = HostAccess(self._filter, self._flows, self._firewall)
+        self._host_access: HostAccess | None = None
         self._settings = settings
         self._local_bridges: LocalBridges | None = None
         self._opened: dict[str, PortTargets] = {}
@@ -141,6 +140,15 @@ class HostSide:
                 overlay_namespace=self._settings.overlay_namespace,
             )
         return self._local_bridges
+
+    @property
+    def host_access(self) -> "HostAccess":
+        """Loaded on first use: a node without standalone containers never imports the module."""
+        if self._host_access is None:
+            from pyswarm.worker.network.standalone.host_access import HostAccess
+
+            self._host_access = HostAccess(self._filter, self._flows, self._firewall)
+        return self._host_access
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
         """Return why published ports are not served here. Unlike the other methods, any thread may call it."""
@@ -170,14 +178,15 @@ class HostSide:
             self.bridge.veths.enable_nat64(host_link(task_id))
         self._flush_stale_flows(self._rules.open_ports.counts())
 
-    def start_standalone(self, sandboxes: Collection[Sandbox]) -> None:
+    def start_standalone(self, sandboxes: Collection["Sandbox"]) -> None:
         """Take over the local bridges and the published ports of these standalone containers."""
         if (
             any(link.is_node_local for sandbox in sandboxes for link in sandbox.attachments)
             or _has_local_network_state()
         ):
             self.local_bridges.start(sandboxes)
-        self.host_access.start({sandbox.id: access_of(sandbox) for sandbox in sandboxes})
+        if sandboxes or scripts.any_exists(ACCESS_TABLES, dumps.tables()):
+            self.host_access.start(sandboxes)
 
     def attach(self, task_id: str, member: AttachedTask, *, is_changed: bool) -> None:
         """Attach a task, installing its isolation rules first. With `is_changed`, its old veth pair is replaced."""
@@ -265,7 +274,7 @@ class HostSide:
         if changes.may_affect(_BRIDGE_TABLES):
             steps += [self._rules.rewrite, lambda: self._flush_stale_flows(self._rules.open_ports.counts())]
         if changes.may_affect(ACCESS_TABLES):
-            steps.append(self.host_access.rewrite)
+            steps.append(lambda: self.host_access.rewrite())
         if changes.may_affect([LOCAL_BRIDGES_TABLE]) and self._local_bridges is not None:
             steps.append(self._local_bridges.rewrite_rules)
         run_all(*steps)
@@ -277,13 +286,13 @@ class HostSide:
         have_rules_changed = generation != self._checked_generation
         if self._rules.resync(have_rules_changed=have_rules_changed):
             self._flush_stale_flows(self._rules.open_ports.counts())
-        parts = [part for part in (self.mesh, self._local_bridges, self.host_access) if part is not None]
+        parts = [part for part in (self.mesh, self._local_bridges, self._host_access) if part is not None]
         run_all(*(partial(part.resync, have_rules_changed=have_rules_changed) for part in parts))
         self._checked_generation = generation
 
     def remove_everything(self) -> None:
         self.mesh.remove_everything()
-        self.host_access.start({})
+        self.host_access.start(())
         self.local_bridges.remove_everything()
         self._rules.remove_everything()
         self.bridge.remove()

@@ -41,6 +41,10 @@ IPV6 = Family("ip6", "ipv6_addr", "ip6 daddr != { ::1, fe80::/10 } fib daddr typ
 
 FAMILIES = (IPV4, IPV6)
 
+ACCESS_TABLE_NAME = "pyswarm_own"
+ACCESS_TABLES = tuple(Table(family.nft_name, ACCESS_TABLE_NAME) for family in FAMILIES)
+"""For the published ports of standalone containers (standalone/access_rules.py)."""
+
 FROM_OTHER_LOOPBACK = "ip saddr & 240.0.63.255 == 240.0.0.0"
 """Matches the source that the mesh gives to a client of a loopback port: a path address without a target node."""
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.worker.network.host.plan import MESH
 from pyswarm.worker.network.host.ports import Port
-from pyswarm.worker.network.kernel import dumps
+from pyswarm.worker.network.kernel import dumps, scripts
 from pyswarm.worker.network.mesh.rules import TABLES
 from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.views import Changes, Views
@@ -90,4 +90,4 @@ class OnDemandMesh:
 def _exists_in_kernel() -> bool:
     with RtnetlinkSocket() as rtnl:
         has_device = rtnl.link(MESH) is not None
-    return has_device or not dumps.tables().isdisjoint((*TABLES, *(table.shadow for table in TABLES)))
+    return has_device or scripts.any_exists(TABLES, dumps.tables())

@@ -9,12 +9,10 @@ from typing import NamedTuple
 
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.model.standalone import PortBinding
-from pyswarm.worker.network.host.plan import FAMILIES, IPV4, IPV6, Family
+from pyswarm.worker.network.host.plan import ACCESS_TABLE_NAME, FAMILIES, IPV4, IPV6, Family
 from pyswarm.worker.network.host.ports import BoundPort, Port, PortTargets, Target
 from pyswarm.worker.network.kernel.scripts import Table, elements
 from pyswarm.worker.network.standalone.sandbox import Sandbox, port_target_of
-
-_NAME = "pyswarm_own"
 
 ANYWHERE = ("0.0.0.0", "::")
 LOOPBACK6 = "::1"
@@ -51,10 +49,7 @@ class ProxiedPort(NamedTuple):
 
 
 def table_of(family: Family) -> Table:
-    return Table(family.nft_name, _NAME)
-
-
-TABLES = tuple(map(table_of, FAMILIES))
+    return Table(family.nft_name, ACCESS_TABLE_NAME)
 
 
 def access_of(sandbox: Sandbox) -> ContainerAccess:

@@ -12,7 +12,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.stored_paths import list_matching
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.networks import NONE
+from pyswarm.proto.model.networks import NONE, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.connected import dns_source_address, host_dns_servers
 from pyswarm.worker.network.host.plan import FAMILIES
@@ -30,9 +30,12 @@ from pyswarm.worker.network.standalone.sandbox import (
     join_update,
     leave_update,
     port_target_of,
+    shadowed_port_problems,
     with_attachments,
 )
+from pyswarm.worker.network.updates import NetworkUpdate
 from pyswarm.worker.network.view_sync import ViewSync
+from pyswarm.worker.network.views import Views
 
 log = get_logger(__name__)
 
@@ -59,6 +62,13 @@ class StandaloneSandboxes:
     def with_namespace(self) -> Mapping[str, Sandbox]:
         """Return the sandboxes that have a namespace of their own."""
         return {id: sandbox for id, sandbox in self.by_id.items() if _has_namespace(sandbox)}
+
+    def local_networks(self) -> NetworkUpdate:
+        """Return the update that adds the containers' local networks to empty views."""
+        return join_update(self.by_id.values(), Views())
+
+    def problems(self) -> tuple[NetworkTrouble, ...]:
+        return shadowed_port_problems(self.by_id.values(), self._view_sync.views.mesh.shares.values())
 
     async def repair(self) -> None:
         """Remove overlay links that the last worker did not record, and recreate those that were deleted since.

@@ -1,18 +1,19 @@
 """Maintain the DNAT tables of standalone containers' published ports. Methods block: call them from one thread."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable
 from functools import cache, partial
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal
 from pyswarm.worker.network.firewall.firewall import Firewall
 from pyswarm.worker.network.host import listeners
-from pyswarm.worker.network.host.plan import FAMILIES
+from pyswarm.worker.network.host.plan import ACCESS_TABLES, FAMILIES
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
 from pyswarm.worker.network.kernel import dumps, scripts
 from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.standalone import access_rules as rules
 from pyswarm.worker.network.standalone.access_rules import ContainerAccess
+from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 log = get_logger(__name__)
 
@@ -31,8 +32,9 @@ class HostAccess:
         self._needs_rewrite = False
         self._rule_counts = dumps.RuleCounts()
 
-    def start(self, access: Mapping[str, ContainerAccess]) -> None:
-        """Replace all access rules by these, without interrupting traffic."""
+    def start(self, sandboxes: Iterable[Sandbox]) -> None:
+        """Replace all access rules by those of these containers, without interrupting traffic."""
+        access = {sandbox.id: rules.access_of(sandbox) for sandbox in sandboxes}
         self._by_container = {id: ports for id, ports in access.items() if ports != _NO_ACCESS}
         self._update_firewall()
         self.rewrite()
@@ -78,7 +80,9 @@ class HostAccess:
         entries = [entry for access in self._by_container.values() for entry in access.entries]
         families = [family for family in FAMILIES if any(entry.family == family for entry in entries)]
         self._tables, existing = set(map(rules.table_of, families)), dumps.tables()
-        steps = [scripts.removal_with_shadows([table for table in rules.TABLES if table not in self._tables], existing)]
+        steps = [
+            scripts.removal_with_shadows([table for table in ACCESS_TABLES if table not in self._tables], existing)
+        ]
         for family in families:
             table_script = partial(rules.table_script, family=family, entries=entries)
             steps += scripts.replacement(rules.table_of(family), table_script, existing)
