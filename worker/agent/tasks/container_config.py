@@ -17,7 +17,8 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.members import TaskMember, members_of
-from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
+from pyswarm.worker.agent.tasks.template_values import task_name, template_values
+from pyswarm.worker.network.port import JoinedNetwork
 
 
 def container_config(
@@ -125,28 +126,6 @@ def _resource_variables(resources: Sequence[GenericResource]) -> tuple[str, ...]
     return tuple(f"DOCKER_RESOURCE_{kind.upper()}={','.join(names)}" for kind, names in sorted(by_kind.items()))
 
 
-def template_values(accepted: AcceptedTask, node_id: str, node: NodeDescription, address: str = "") -> dict[str, str]:
-    """Return the values of a task's placeholders. `address` is the task's on its first network, if it has one."""
-    task = accepted.task
-    node_address = node.data_path.address if node.data_path is not None else ""
-    if not address:
-        is_on_host = any(network.network_name == HOST for network in accepted.spec.networks)
-        address = node_address if is_on_host else LOOPBACK
-    return {
-        ".Service.ID": task.service_id,
-        ".Service.Name": accepted.service_name,
-        ".Node.ID": node_id,
-        ".Node.Hostname": node.hostname,
-        ".Node.Address": node_address,
-        ".Node.Platform.OS": node.platform.os,
-        ".Node.Platform.Architecture": node.platform.architecture,
-        ".Task.ID": task.id,
-        ".Task.Name": task_name(accepted),
-        ".Task.Slot": str(task.slot),
-        ".Task.Address": address,
-    }
-
-
 def expand_spec(spec: ContainerSpec, values: Mapping[str, str]) -> ContainerSpec:
     """Return a container's spec with its placeholders filled in. Raises InvalidArgument."""
     return replace(
@@ -172,9 +151,3 @@ def _expand_mount(mount: Mount, values: Mapping[str, str]) -> Mount:
         subpath=mount.subpath and render_placeholders(mount.subpath, values),
         volume=volume,
     )
-
-
-def task_name(accepted: AcceptedTask) -> str:
-    """Return `service.slot.task`, or with the node instead of the slot for a global service (SwarmKit api/naming)."""
-    task = accepted.task
-    return f"{accepted.service_name}.{task.slot or task.node_id}.{task.id}"

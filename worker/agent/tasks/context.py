@@ -8,10 +8,10 @@ from pyswarm.common.clock import Clock
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.reasons import Why
 from pyswarm.worker.agent.interfaces import SecretFilesPort, TaskVolumesPort
-from pyswarm.worker.agent.tasks.container_config import template_values
 from pyswarm.worker.agent.tasks.images import Images
 from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.agent.tasks.network_request import network_request_of
+from pyswarm.worker.agent.tasks.template_values import template_values
 from pyswarm.worker.agent.tasks.wait_reporter import WaitReporter
 from pyswarm.worker.network.port import NetworkPort
 from pyswarm.worker.runtime.port import RuntimePort

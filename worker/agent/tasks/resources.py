@@ -25,12 +25,13 @@ from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import Mount, map_containers, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.tasks.container_config import container_config, expand_spec, template_values
+from pyswarm.worker.agent.tasks.container_config import container_config, expand_spec
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.images import PulledImage
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.members import TaskMember, members_of
 from pyswarm.worker.agent.tasks.network_request import network_request_of
+from pyswarm.worker.agent.tasks.template_values import template_values
 from pyswarm.worker.agent.tasks.wait_reporter import WaitReason
 from pyswarm.worker.network.port import JoinedNetwork
 from pyswarm.worker.volumes.task_storage import add_task_storage, needs_directory

@@ -16,8 +16,8 @@ from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.spec import Mount, mounts_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.tasks.container_config import template_values
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
+from pyswarm.worker.agent.tasks.template_values import template_values
 
 
 class WriterGuard:

@@ -17,8 +17,8 @@ from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
-from pyswarm.worker.agent.tasks.container_config import task_name
 from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
+from pyswarm.worker.agent.tasks.template_values import task_name
 
 TASK = AcceptedTask(a_task("task1", node="n1", state=TaskState.ASSIGNED), TaskSpec(), service_name="web")
 NAME = "web.1.task1"
