@@ -31,13 +31,31 @@ _NOT_FOR_THE_RUNTIME = {
     "pyswarm.proto.v1.layers_pb2_grpc",
     "pyswarm.proto.v1.volume_jobs_pb2_grpc",
 }
+_NOT_FOR_THE_WORKER = {
+    "tempfile",
+    "pyswarm.proto.v1.local_pb2_grpc",
+    "pyswarm.worker.agent.healthcheck.probes",
+    "pyswarm.worker.agent.tasks.container_config",
+    "pyswarm.worker.agent.tasks.resources",
+    "pyswarm.worker.dns.records",
+    "pyswarm.worker.network.datapath.rounds",
+    "pyswarm.worker.network.datapath.wireguard",
+    "pyswarm.worker.network.mesh.state",
+    "pyswarm.worker.network.overlay.namespace",
+    "pyswarm.worker.network.standalone.sandbox",
+    "pyswarm.worker.standalone.networks.catalogue",
+    "pyswarm.worker.standalone.table",
+}
 _OF_CERTIFICATES = {"cryptography", "pysyncobj"}
 _BEYOND_THE_STANDARD_LIBRARY = {"_ssl", "_hashlib", "msgspec", "google", "grpc", "uvloop", "aiohttp"}
 
 DAEMONS = {
     "worker.node": ((), _BEYOND_THE_STANDARD_LIBRARY | _OF_CERTIFICATES),
     "worker.dns.main": ((), _BEYOND_THE_STANDARD_LIBRARY | _OF_CERTIFICATES | {"argparse"}),
-    "worker.main": (("worker.member",), {"aiohttp", "pysyncobj", "pyswarm.manager", "pyswarm.agent_runtime"}),
+    "worker.main": (
+        ("worker.member",),
+        {"aiohttp", "pysyncobj", "pyswarm.manager", "pyswarm.agent_runtime"} | _NOT_FOR_THE_WORKER,
+    ),
     "manager.main": (("manager.daemon",), {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"} | _OF_USERS),
     "agent_runtime.main": (("agent_runtime.image.store",), _OF_CERTIFICATES | _NOT_FOR_THE_RUNTIME),
 }
