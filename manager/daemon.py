@@ -58,8 +58,7 @@ from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateFilter
 from pyswarm.manager.leader.cluster_backups import back_up_cluster
 from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
-from pyswarm.manager.leader.leadership import during_leadership, follow_addresses
-from pyswarm.manager.leader.loop import lead
+from pyswarm.manager.leader.leadership import during_leadership, follow_addresses, lead, load_orchestration
 from pyswarm.manager.leader.offload import DecisionThread
 from pyswarm.manager.leader.root_rotation import drive_root_rotation
 from pyswarm.manager.leader.upgrade import raise_format
@@ -193,6 +192,7 @@ class ManagerDaemon:
                     open_api=self._open_api,
                 )
                 group.create_task(trust.run(), name="root-trust")
+                group.create_task(load_orchestration(self._store), name="load-orchestration")
                 leader_loops = during_leadership(engine.watch_leadership(), partial(self._lead, engine, writer))
                 group.create_task(leader_loops, name="leadership")
                 report = notify_each_supervisor(

@@ -1,21 +1,30 @@
 """Run the leader's loops for exactly one term of leadership at a time, and propagate their failures."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.retry import retry
+from pyswarm.manager.leader.networks import clean_up_networks
+from pyswarm.manager.leader.offload import Offload, run_inline
+from pyswarm.manager.leader.roles import RoleChanges
 from pyswarm.manager.operations.nodes import sync_manager_addresses
-from pyswarm.manager.raft.port import Leadership, Member
+from pyswarm.manager.raft.port import Consensus, Leadership, Member
 from pyswarm.manager.store.conflict import Conflict
+from pyswarm.manager.store.kinds import Kind
+from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import NotLeader, Unavailable
 
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
+
+_ORCHESTRATED_KINDS: Final[tuple[Kind, ...]] = ("service", "revision", "task")
 
 
 async def during_leadership(
@@ -50,6 +59,51 @@ async def during_leadership(
                 lead_task.cancel()
 
 
+async def lead(
+    *,
+    store: Store,
+    writer: Writer,
+    clock: Clock,
+    entropy: Entropy,
+    consensus: Consensus,
+    offload: Offload = run_inline,
+    extra_loops: Iterable[Callable[[], Awaitable[None]]] = (),
+    wait_until_schedulable: Callable[[], Awaitable[object]] | None = None,
+) -> None:
+    """Run all of the leader's loops, and `extra_loops`, until cancelled.
+
+    Long decisions are run through `offload`. The scheduler starts only after `wait_until_schedulable` has returned.
+    """
+    roles = RoleChanges(store=store, writer=writer, consensus=consensus)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(roles.run(), name="role-changes")
+        group.create_task(clean_up_networks(store, writer), name="network-cleanup")
+        for run in extra_loops:
+            group.create_task(_run_loop(run), name="leader-part")
+        orchestrate = await load_orchestration(store)
+        await orchestrate(
+            store=store,
+            writer=writer,
+            clock=clock,
+            entropy=entropy,
+            offload=offload,
+            wait_until_schedulable=wait_until_schedulable,
+        )
+
+
+async def load_orchestration(store: Store) -> Callable[..., Awaitable[None]]:
+    """Wait until the cluster has a service, then import the orchestrator and the scheduler and return `orchestrate`.
+
+    Followers call this too. Importing at an election would delay the first write, and could mix the modules of two
+    releases on a node whose upgrade is installed but not yet started.
+    """
+    while not any(map((snapshot := store.view).count, _ORCHESTRATED_KINDS)):
+        await store.wait_for_change(snapshot.version, _ORCHESTRATED_KINDS)
+    from pyswarm.manager.leader.loop import orchestrate
+
+    return orchestrate
+
+
 async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: Writer) -> None:
     """Copy the managers' addresses from the Raft membership into the store, where workers look them up."""
     async for current_members in members:
@@ -65,6 +119,10 @@ async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: W
             delay=RETRY_SECONDS,
             report=lambda error: log.warning("failed to write the managers' addresses; retrying", reason=error.message),
         )
+
+
+async def _run_loop(run: Callable[[], Awaitable[None]]) -> None:
+    await run()
 
 
 async def _cancel_and_wait(lead_task: "asyncio.Task[None]") -> None:

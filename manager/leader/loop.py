@@ -1,4 +1,4 @@
-"""The leader's reconciliation loop, and `lead`, which runs all loops from election until leadership is lost.
+"""The leader's reconciliation loop, and `orchestrate`, which runs it together with the scheduler.
 
 Commits mark keys as dirty. A pass takes a snapshot, runs the pure deciders for each dirty key, and writes their plans.
 The loop is level-triggered: only the object that an event refers to matters, so missed and duplicate events are
@@ -17,9 +17,7 @@ from pyswarm.common.clock import RECHECK_SECONDS, Clock, JumpDetector
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.manager.leader.dirty import DirtySet
-from pyswarm.manager.leader.networks import clean_up_networks
-from pyswarm.manager.leader.offload import Offload, run_inline
-from pyswarm.manager.leader.roles import RoleChanges
+from pyswarm.manager.leader.offload import Offload
 from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.orchestrator.moves.overcommit import evict_overcommitted
@@ -28,7 +26,6 @@ from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.orchestrator.replica_count import desired_replicas
 from pyswarm.manager.orchestrator.revalidate import Revalidator, by_slot, first_part
 from pyswarm.manager.orchestrator.steady_state import is_steady
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.batch import parts
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.conflict import Conflict
@@ -291,35 +288,21 @@ def _estimated_tasks(snapshot: Snapshot, service_id: str) -> int:
     return max(existing, desired)
 
 
-async def lead(
+async def orchestrate(
     *,
     store: Store,
     writer: Writer,
     clock: Clock,
     entropy: Entropy,
-    consensus: Consensus,
-    offload: Offload = run_inline,
-    extra_loops: Iterable[Callable[[], Awaitable[None]]] = (),
-    wait_until_schedulable: Callable[[], Awaitable[object]] | None = None,
+    offload: Offload,
+    wait_until_schedulable: Callable[[], Awaitable[object]] | None,
 ) -> None:
-    """Run all of the leader's loops, and `extra_loops`, until cancelled.
-
-    Long decisions are run through `offload`. The scheduler starts only after `wait_until_schedulable` has returned.
-    """
+    """Run the loops that act on services and tasks, until cancelled."""
     loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload)
     scheduler = SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload)
-    roles = RoleChanges(store=store, writer=writer, consensus=consensus)
     async with asyncio.TaskGroup() as group:
         group.create_task(loop.run(), name="leader-loop")
-        group.create_task(roles.run(), name="role-changes")
-        group.create_task(clean_up_networks(store, writer), name="network-cleanup")
         group.create_task(maintain_volume_owners(store, writer, offload), name="volume-owners")
-        for run in extra_loops:
-            group.create_task(_run_loop(run), name="leader-part")
         if wait_until_schedulable is not None:
             await wait_until_schedulable()
         group.create_task(scheduler.run(), name="scheduler")
-
-
-async def _run_loop(run: Callable[[], Awaitable[None]]) -> None:
-    await run()

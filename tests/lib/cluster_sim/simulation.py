@@ -28,7 +28,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.leader.loop import lead
+from pyswarm.manager.leader.leadership import lead
 from pyswarm.manager.operations.networks import create_network
 from pyswarm.manager.operations.services import create_service, update_service
 from pyswarm.manager.orchestrator.slots import slot_key

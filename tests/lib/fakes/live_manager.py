@@ -24,7 +24,7 @@ from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.path_queries import PathQueries
-from pyswarm.manager.leader.loop import lead
+from pyswarm.manager.leader.leadership import lead
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.formats import FORMAT

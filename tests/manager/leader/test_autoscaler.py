@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.leader.autoscaler import Autoscaler
-from pyswarm.manager.leader.loop import lead
+from pyswarm.manager.leader.leadership import lead
 from pyswarm.manager.operations.services import create_service, remove_service
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import FORMAT

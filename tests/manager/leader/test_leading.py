@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.leader.loop import POSTPONE_SECONDS_MAX, TASKS_PER_YIELD, LeaderLoop, lead
+from pyswarm.manager.leader.leadership import lead
+from pyswarm.manager.leader.loop import POSTPONE_SECONDS_MAX, TASKS_PER_YIELD, LeaderLoop
 from pyswarm.manager.leader.offload import INLINE_TASKS_MAX, Offload, run_inline
 from pyswarm.manager.operations.services import update_service
 from pyswarm.manager.store.apply import Entry, encode_entry

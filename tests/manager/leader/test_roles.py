@@ -15,7 +15,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.leader import roles
-from pyswarm.manager.leader.loop import lead
+from pyswarm.manager.leader.leadership import lead
 from pyswarm.manager.leader.roles import change_role, check_demotion, next_role_change
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store.changes import Create, Update
