@@ -16,7 +16,6 @@ from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
 from pyswarm.manager.operations.payload_removal import remove_payload
-from pyswarm.manager.operations.secret_rotation import Rotation, prune_payloads, rotate_payload, versions_of
 from pyswarm.manager.operations.secrets import (
     create_payload,
     newest_config,
@@ -151,6 +150,8 @@ class PayloadMethods:
         return pb.ListConfigsResponse(configs=configs, version=snapshot.version)
 
     async def RotatePayload(self, request: pb.RotatePayloadRequest, context: Any) -> pb.RotatePayloadResponse:
+        from pyswarm.manager.operations.secret_rotation import Rotation, rotate_payload  # it imports the orchestrator
+
         rotation: Rotation | None = None
         rights = caller_rights()
 
@@ -177,6 +178,8 @@ class PayloadMethods:
         )
 
     async def PrunePayloads(self, request: pb.PrunePayloadsRequest, context: Any) -> pb.PrunePayloadsResponse:
+        from pyswarm.manager.operations.secret_rotation import prune_payloads
+
         _check_kind(request.kind)
         names: Sequence[str] = ()
         rights = caller_rights()
@@ -210,6 +213,8 @@ def _authorize_rotation(
     rights: Rights, snapshot: Snapshot, payload: Secret | Config, data: bytes, new_id: Callable[[], str]
 ) -> None:
     """Refuse unchanged content in the same way as new content, so that the answer does not confirm a guess."""
+    from pyswarm.manager.operations.secret_rotation import rotate_payload, versions_of
+
     newest = versions_of(snapshot, payload)[-1]
     is_unchanged = newest.spec.data == data
     if is_unchanged and isinstance(newest, Config) and rights.can_see(newest):

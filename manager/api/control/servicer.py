@@ -2,13 +2,14 @@
 
 Each method decodes the request, calls a pure function for a plan, writes it, and encodes the response. Reads go through
 a read barrier, so they see every write acknowledged before them. All methods except `Watch` and `GetInfo` run on the
-leader; `common/rpc/forward.py` forwards them. The code for stacks, explanations, events and spec validation is imported
-at the first call that needs it.
+leader; `common/rpc/forward.py` forwards them. The code for service writes, stacks, explanations, events and spec
+validation is imported at the first call that needs it.
 """
 
 import asyncio
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -29,21 +30,12 @@ from pyswarm.manager.api.control.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.control.secrets_and_configs import PayloadMethods
 from pyswarm.manager.api.control.tasks import TaskMethods
 from pyswarm.manager.api.control.watch import watch_events
-from pyswarm.manager.api.control.writes import (
-    WriteMethods,
-    service_create_decision,
-    service_remove_decision,
-    service_update_decision,
-    spec_depends_on_others,
-    update_depends_on_others,
-)
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
-from pyswarm.manager.api.selection import find_nodes, find_services, one_node, one_service
+from pyswarm.manager.api.selection import find_nodes, find_services, one_node
 from pyswarm.manager.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.leader.roles import check_demotion
 from pyswarm.manager.operations.nodes import check_can_be_manager, remove_node
-from pyswarm.manager.orchestrator.moves.rebalance import PlannedMove, check_can_be_rebalanced, rebalance
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -52,16 +44,21 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.tasks.names import task_name
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
-from pyswarm.proto.model.objects import Node, Service
+from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
+from pyswarm.proto.v1 import types_pb2
 from pyswarm.proto.version import VERSION
 
 if TYPE_CHECKING:
     from pyswarm.manager.api.control.explain import AutoscaleStatusOf
     from pyswarm.manager.api.control.stacks import StackMethods
+    from pyswarm.manager.api.control.writes import WriteMethods
+    from pyswarm.manager.orchestrator.moves.rebalance import PlannedMove
+    from pyswarm.proto.v1.control_pb2_grpc import ControlServicer as _GeneratedServicer
+else:
+    _GeneratedServicer = object  # only the type checker needs it, and its module is large
 
 log = get_logger(__name__)
 
@@ -71,8 +68,7 @@ class ControlServicer(
     PayloadMethods,
     RegistryLoginMethods,
     TaskMethods,
-    WriteMethods,
-    control_pb2_grpc.ControlServicer,
+    _GeneratedServicer,
 ):
     def __init__(
         self,
@@ -181,28 +177,24 @@ class ControlServicer(
     # -- services
 
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> types_pb2.Service:
-        rights = caller_rights()
-        create = service_create_decision(request, self._entropy.new_id, self._clock, rights)
-        async with self._serialized_if(spec_depends_on_others(request.spec)):
-            with rights.masking_errors():
-                version, plan = await self._writer.update(create)
-        created = plan.written(Service, version)
-        assert created is not None
-        return to_message(rights.redact(created), types_pb2.Service)
+        return await self._writes.CreateService(request, context)
 
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> types_pb2.Service:
-        rights = caller_rights()
-        update = service_update_decision(request, self._clock, rights)
-        async with self._serialized_if(update_depends_on_others(request)):
-            with rights.masking_errors():
-                version, plan = await self._writer.update(update)
-        # If nothing changed, return the service as currently stored.
-        written = plan.written(Service, version) or one_service(self._store.view, request.id, rights.can_see)
-        return to_message(rights.redact(written), types_pb2.Service)
+        return await self._writes.UpdateService(request, context)
 
     async def RemoveService(self, request: pb.RemoveServiceRequest, context: Any) -> pb.RemoveServiceResponse:
-        await self._writer.update(service_remove_decision(request, caller_rights()))
-        return pb.RemoveServiceResponse()
+        return await self._writes.RemoveService(request, context)
+
+    async def Write(self, requests: AsyncIterator[pb.WriteRequest], context: Any) -> AsyncIterator[pb.WriteResponse]:
+        async with aclosing(self._writes.Write(requests, context)) as responses:
+            async for response in responses:
+                yield response
+
+    @cached_property
+    def _writes(self) -> "WriteMethods":
+        from pyswarm.manager.api.control.writes import WriteMethods
+
+        return WriteMethods(store=self._store, writer=self._writer, entropy=self._entropy, clock=self._clock)
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> Any:
         snapshot, rights = await self._read(), caller_rights()
@@ -211,6 +203,8 @@ class ControlServicer(
     async def RebalanceServices(
         self, request: pb.RebalanceServicesRequest, context: Any
     ) -> pb.RebalanceServicesResponse:
+        from pyswarm.manager.orchestrator.moves.rebalance import check_can_be_rebalanced, rebalance
+
         snapshot, rights = await self._read(), caller_rights()
         services = find_services(await visible_part(snapshot, rights), request.ids)
         for service in services if request.ids else ():
@@ -299,7 +293,7 @@ class ControlServicer(
             yield message
 
 
-def _move_message(snapshot: Snapshot, move: PlannedMove) -> pb.PlannedMove:
+def _move_message(snapshot: Snapshot, move: "PlannedMove") -> pb.PlannedMove:
     return pb.PlannedMove(
         task_id=move.task.id,
         name=task_name(snapshot, move.task),

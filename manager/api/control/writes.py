@@ -1,11 +1,13 @@
-"""Control.Write: many writes on one stream, committed in batches.
+"""The Control methods that create, update and remove a service, and `Write`: many writes on one stream.
 
 A request's writes are decided in order (store/gather.py) and committed in as few Raft entries as possible, which makes
 a streamed write much cheaper than a call. Requests that arrive during a commit are then treated as one (read_ahead.py).
 A write that is rejected or conflicts is decided again on its own, exactly as in its unary method.
+
+`ControlServicer` imports this module at the first such call.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
 from functools import partial
 from typing import Any, cast
@@ -18,6 +20,7 @@ from pyswarm.common.specs.newer_fields import (
     check_keeps_route_options,
     has_stripped_task_volume,
 )
+from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.access.checks import check_request
 from pyswarm.manager.access.rights import Rights, storable_as_sent
 from pyswarm.manager.api.caller import caller_rights
@@ -37,9 +40,9 @@ from pyswarm.manager.store.gather import Decide, gather
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.codec.messages import check_understood, from_message
+from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotLeader, PermissionDenied, SwarmError, Unavailable
-from pyswarm.proto.model.objects import AsSent
+from pyswarm.proto.model.objects import AsSent, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
@@ -48,14 +51,39 @@ NewId = Callable[[], str]
 
 
 class WriteMethods:
-    """Mixed into the Control servicer."""
+    def __init__(self, *, store: Store, writer: Writer, entropy: Entropy, clock: Clock) -> None:
+        self._store = store
+        self._writer = writer
+        self._entropy = entropy
+        self._clock = clock
 
-    _store: Store
-    _writer: Writer
-    _clock: Clock
-    _entropy: Entropy
+    async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> types_pb2.Service:
+        rights = caller_rights()
+        create = service_create_decision(request, self._entropy.new_id, self._clock, rights)
+        async with self._serialized_if(spec_depends_on_others(request.spec)):
+            with rights.masking_errors():
+                version, plan = await self._writer.update(create)
+        created = plan.written(Service, version)
+        assert created is not None
+        return to_message(rights.redact(created), types_pb2.Service)
 
-    async def Write(self, requests: AsyncIterator[pb.WriteRequest], context: Any) -> AsyncIterator[pb.WriteResponse]:
+    async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> types_pb2.Service:
+        rights = caller_rights()
+        update = service_update_decision(request, self._clock, rights)
+        async with self._serialized_if(update_depends_on_others(request)):
+            with rights.masking_errors():
+                version, plan = await self._writer.update(update)
+        # If nothing changed, return the service as currently stored.
+        written = plan.written(Service, version) or one_service(self._store.view, request.id, rights.can_see)
+        return to_message(rights.redact(written), types_pb2.Service)
+
+    async def RemoveService(self, request: pb.RemoveServiceRequest, context: Any) -> pb.RemoveServiceResponse:
+        await self._writer.update(service_remove_decision(request, caller_rights()))
+        return pb.RemoveServiceResponse()
+
+    async def Write(
+        self, requests: AsyncIterator[pb.WriteRequest], context: Any
+    ) -> AsyncGenerator[pb.WriteResponse, None]:
         """Respond to each request in order. If this manager cannot commit one, the stream ends with the error."""
         async with aclosing(read_ahead(requests)) as batches:
             async for batch in batches:
@@ -172,7 +200,7 @@ def _failing_decision(error: SwarmError) -> Decide:
 def service_create_decision(request: pb.CreateServiceRequest, new_id: NewId, clock: Clock, rights: Rights) -> Decide:
     """Return the decision function for a unary or streamed service creation. Raises InvalidArgument."""
     spec = as_requested(from_message(request.spec, ServiceSpec))
-    _validate(spec)
+    validate_service_spec(spec)
     as_sent, logins = _request_as_sent(request, rights), logins_in(request.logins)
 
     def decide(snapshot: Snapshot) -> Plan:
@@ -188,7 +216,7 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
     spec = as_requested(from_message(request.spec, ServiceSpec))
     if not (request.rollback or request.hold):
         try:
-            _validate(spec)
+            validate_service_spec(spec)
         except InvalidArgument as error:
             if request.removes_newer_fields or not has_stripped_task_volume(spec):
                 raise
@@ -220,13 +248,6 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
         return with_service_logins(snapshot, plan, (service.spec.name,), logins, now=clock.now())
 
     return decide
-
-
-def _validate(spec: ServiceSpec) -> None:
-    # Twenty modules, which only a leader needs, and only once it gets a write.
-    from pyswarm.common.validation.specs import validate_service_spec
-
-    validate_service_spec(spec)
 
 
 def _refuse_stripped_spec(id: str, spec: ServiceSpec, rights: Rights, error: InvalidArgument, view: Snapshot) -> Plan:
