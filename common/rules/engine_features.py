@@ -18,7 +18,6 @@ from pyswarm.common.rules.agent_features import (
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.common.rules.windows import is_windows_path
 from pyswarm.common.rules.windows_targets import targets_fit_windows
-from pyswarm.common.specs import log_settings
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.proto.model.confinement import Confinement
 from pyswarm.proto.model.networks import HOST
@@ -85,7 +84,7 @@ def basic_features(revision: Revision) -> tuple[str, ...]:
     template = revision.task_template
     features = {feature for container in containers_of(template) for feature in _container_features(container)}
     features.update(_limit_features(template.resources.limits))
-    if template.log_driver.name in (log_settings.JOURNALD, log_settings.LOCAL):
+    if template.log_driver.name in ("journald", "local"):
         features.add(f"{template.log_driver.name}-logs")
     if any(HOST in (network.network_id, network.network_name) for network in template.networks):
         features.add("host-network")

@@ -1,4 +1,7 @@
-"""A caller's role and scope (pure). Root, nodes and admins are all unrestricted here."""
+"""A caller's role and scope (pure). Root, nodes and admins are all unrestricted here.
+
+redaction.py is imported when a viewer or an operator first calls, like the rules in checks.py.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,7 +11,6 @@ from typing import Final, TypeVar, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.access import redaction
 from pyswarm.manager.access.scope import Labelled, Scope
 from pyswarm.manager.hidden_names import name_filter
 from pyswarm.manager.routes.writes import with_requested_specs
@@ -43,15 +45,26 @@ class Rights(Struct, frozen=True):
         """Return a visible object as this caller may read it."""
         if isinstance(subject, Service):
             subject = cast("Stored", with_requested_specs(subject))
-        return subject if self.is_admin else redaction.redact(subject, self.role, self.scope)
+        if self.is_admin:
+            return subject
+        from pyswarm.manager.access import redaction
+
+        return redaction.redact(subject, self.role, self.scope)
 
     def mask(self, text: str) -> str:
         """Hide the names of other stacks' objects in a stored status message or an agent's error."""
-        return text if self.scope is None else redaction.mask(text, self.scope)
+        if self.scope is None:
+            return text
+        from pyswarm.manager.access import redaction
+
+        return redaction.mask(text, self.scope)
 
     @contextmanager
     def masking_errors(self) -> Iterator[None]:
         """Hide other stacks' names in the messages that are composed in the block. Planning sees all stacks."""
+        if self.scope is not None:
+            from pyswarm.manager.access import redaction
+
         token = name_filter.set(None if self.scope is None else partial(redaction.is_visible, scope=self.scope))
         try:
             yield
