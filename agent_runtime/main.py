@@ -19,15 +19,12 @@ import uvloop
 from pyswarm.agent_runtime.builder.servicer import BuilderService
 from pyswarm.agent_runtime.components import RuntimeComponents, assemble
 from pyswarm.agent_runtime.container.images import ImageStore
-from pyswarm.agent_runtime.disk import Disk
 from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore as RegistryImages
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
-from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.service import RuntimeService
 from pyswarm.agent_runtime.shutdown import stop_all_containers
-from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
@@ -95,12 +92,10 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         parts = await assemble(paths, config, open_images, tasks)
         inventory, cgroups = parts.inventory, parts.cgroups
         await parts.protection.enforce(parts.spawner.pid)
-        volumes = NodeVolumes(parts.volumes, Plugins(str(paths.volumes)), inventory, parts.host)
         image_gc = None
         if isinstance(parts.images, RegistryImages):
             image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
-        disk = Disk(parts.images, inventory, volumes, image_gc)
-        service = RuntimeService(parts, volumes, disk, tasks)
+        service = RuntimeService(parts, image_gc, tasks)
         builder = BuilderService(paths.runtime / "build", config, parts, tasks)
         services: list[AddServicer] = [
             partial(add_RuntimeServicer_to_server, service),

@@ -1,6 +1,7 @@
 """The gRPC servicer of the Runtime service. It raises errors, which common/rpc converts to statuses.
 
-The code for execs, attaching, logs, file copies and statistics is imported at the first call that needs it.
+The code for execs, attaching, logs, file copies, statistics and volume listings is imported at the first call that
+needs it.
 """
 
 import asyncio
@@ -13,11 +14,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from pyswarm.agent_runtime.components import RuntimeComponents
-from pyswarm.agent_runtime.disk import Disk
+from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
 from pyswarm.agent_runtime.image.in_use import ImageInUse, used_by
 from pyswarm.agent_runtime.kernel.cgroups.custom import missing_features
-from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.progress import stream_progress
+from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rules.runtime_features import RELAYED_BUILDS, RUNTIME_FEATURES
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
@@ -30,17 +31,18 @@ if TYPE_CHECKING:
     from pyswarm.agent_runtime.container.copy_files import FileCopier
     from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
     from pyswarm.agent_runtime.container.stats.collector import StatsCollector
+    from pyswarm.agent_runtime.disk import Disk
+    from pyswarm.agent_runtime.node_volumes import NodeVolumes
 
 
 class RuntimeService(rpc.RuntimeServicer):
     """Images and containers of this node; `tasks` owns the pulls in progress."""
 
-    def __init__(self, parts: RuntimeComponents, volumes: NodeVolumes, disk: Disk, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, parts: RuntimeComponents, image_gc: ImageGcMonitor | None, tasks: asyncio.TaskGroup) -> None:
         self._parts = parts
         self._inventory = parts.inventory
-        self._disk = disk
+        self._image_gc = image_gc
         self._images = parts.images
-        self._volumes = volumes
         self._missing_features = sorted(missing_features(parts.cgroups))
         self._cgroup_version = parts.cgroups.layout.version
         self._apparmor = parts.apparmor
@@ -65,6 +67,18 @@ class RuntimeService(rpc.RuntimeServicer):
         from pyswarm.agent_runtime.container.stats.collector import StatsCollector
 
         return StatsCollector(self._inventory, self._parts.cgroups, SYSTEM_CLOCK)
+
+    @cached_property
+    def _volumes(self) -> "NodeVolumes":
+        from pyswarm.agent_runtime.node_volumes import NodeVolumes
+
+        return NodeVolumes(self._parts.volumes, Plugins(str(self._parts.paths.volumes)), self._inventory, self._host)
+
+    @cached_property
+    def _disk(self) -> "Disk":
+        from pyswarm.agent_runtime.disk import Disk
+
+        return Disk(self._images, self._inventory, self._volumes, self._image_gc)
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
         return pb.RuntimeVersion(

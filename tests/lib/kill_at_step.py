@@ -29,7 +29,7 @@ _UNAUDITED = {
 }
 _LOADED_ON_FIRST_USE = (
     "container_components", "container.copy_files", "container.exec.calls", "container.logs.records",
-    "container.stats.collector", "image.archive.load", "image.exchange_service", "image.layers.staged_layer",
+    "container.stats.collector", "disk", "image.archive.load", "image.exchange_service", "image.layers.staged_layer",
     "image.layers.tar_split_reader", "image.registry.remote", "volume.servicer",
 )  # fmt: skip
 
