@@ -15,7 +15,7 @@ from pyswarm.manager.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.dispatcher.volume_jobs import arriving_images, encoded_jobs_on, relocated_volumes_on
 from pyswarm.manager.operations.registry_logins import logins_for
 from pyswarm.manager.orchestrator.updates.in_place import effective_template
-from pyswarm.manager.scheduler.volume_placement import volumes_of
+from pyswarm.manager.scheduler.volume_locations import volumes_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.logins import Login

@@ -10,11 +10,11 @@ from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
-from pyswarm.manager.scheduler.volume_holds import name_on_node
-from pyswarm.manager.scheduler.volume_locations import volume_location_id
-from pyswarm.manager.scheduler.volume_placement import (
+from pyswarm.manager.scheduler.volume_locations import (
     is_pinned_to_data,
     keeps_data,
+    name_on_node,
+    volume_location_id,
     written_directories,
 )
 from pyswarm.manager.scheduler.volume_relocation import data_node, relocation_of

@@ -15,7 +15,8 @@ from pyswarm.manager.scheduler.cluster_placement import ClusterPlacement, Volume
 from pyswarm.manager.scheduler.cluster_users import cluster_volumes_of, failed_operations, is_created
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.volume_holds import hold_of
-from pyswarm.manager.scheduler.volume_placement import NAMES_MAX, VolumeNode
+from pyswarm.manager.scheduler.volume_locations import NAMES_MAX
+from pyswarm.manager.scheduler.volume_placement import VolumeNode
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost

@@ -42,7 +42,7 @@ from pyswarm.manager.orchestrator.slots import slot_key, slots_of
 from pyswarm.manager.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.scheduler.cluster_users import cluster_volumes_on
 from pyswarm.manager.scheduler.node_table import NodeTable
-from pyswarm.manager.scheduler.volume_placement import name_list
+from pyswarm.manager.scheduler.volume_locations import name_list
 from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault

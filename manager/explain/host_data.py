@@ -9,7 +9,8 @@ from pyswarm.manager.scheduler.filters import READY, refusal
 from pyswarm.manager.scheduler.host_data import HostData, HostDataLocations
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.scheduler.node_table import NodeTable
-from pyswarm.manager.scheduler.volume_placement import name_list, unready_state
+from pyswarm.manager.scheduler.volume_locations import name_list
+from pyswarm.manager.scheduler.volume_placement import unready_state
 from pyswarm.manager.scheduler.volume_relocation import data_node
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.copies import name_of_node

@@ -26,7 +26,7 @@ from pyswarm.manager.explain.anonymous_volumes import anonymous_volume_warnings
 from pyswarm.manager.explain.host_data import HostPathWarnings
 from pyswarm.manager.explain.volume_waits import split_remedies, volume_recovery_steps
 from pyswarm.manager.scheduler.single_node import VolumeGroups, groups_of
-from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes
+from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes, name_list, volumes_of
 from pyswarm.manager.scheduler.volume_placement import (
     Destination,
     VolumeNode,
@@ -35,8 +35,6 @@ from pyswarm.manager.scheduler.volume_placement import (
     follows_other_services,
     last_tasks_by_slot,
     locations_text,
-    name_list,
-    volumes_of,
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost, satisfies

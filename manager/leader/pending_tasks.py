@@ -17,7 +17,7 @@ from pyswarm.manager.scheduler.filters import has_same_reasons, refusal
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.refusals import requirements_key
-from pyswarm.manager.scheduler.volume_placement import follows_volumes
+from pyswarm.manager.scheduler.volume_locations import follows_volumes
 from pyswarm.manager.store.batch import CHANGES_PER_PART
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot

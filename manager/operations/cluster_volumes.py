@@ -29,8 +29,7 @@ from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers, is_created, slot_numbers
-from pyswarm.manager.scheduler.volume_locations import VolumeLocations
-from pyswarm.manager.scheduler.volume_placement import name_list
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, name_list
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import satisfies

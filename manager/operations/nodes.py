@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from pyswarm.manager.scheduler.cluster_users import cluster_volumes_on
-from pyswarm.manager.scheduler.volume_placement import name_list
+from pyswarm.manager.scheduler.volume_locations import name_list
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

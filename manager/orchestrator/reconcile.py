@@ -62,7 +62,7 @@ from pyswarm.manager.orchestrator.updates.rolling_update import (
 from pyswarm.manager.orchestrator.updates.start_first_capacity import StartFirstCapacity
 from pyswarm.manager.orchestrator.volume_records import record_volume_locations
 from pyswarm.manager.scheduler.volume_holds import has_operations, stopping_hold
-from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data
+from pyswarm.manager.scheduler.volume_locations import is_pinned_to_data
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot

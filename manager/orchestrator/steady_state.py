@@ -11,7 +11,7 @@ from typing import Final
 
 from pyswarm.common.rules.host_data import preferred_host_paths
 from pyswarm.manager.orchestrator.replica_count import desired_replicas
-from pyswarm.manager.scheduler.volume_placement import follows_volumes
+from pyswarm.manager.scheduler.volume_locations import follows_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_eligible
 from pyswarm.proto.model.objects import Node, Service, Task

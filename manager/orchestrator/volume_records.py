@@ -12,14 +12,14 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.scheduler.host_data import HostDataLocations
-from pyswarm.manager.scheduler.volume_locations import has_run, volume_location_id
-from pyswarm.manager.scheduler.volume_placement import (
+from pyswarm.manager.scheduler.volume_locations import (
+    has_run,
     keeps_data,
-    last_tasks_by_slot,
-    own_volume_nodes,
+    volume_location_id,
     volumes_of,
     written_directories,
 )
+from pyswarm.manager.scheduler.volume_placement import last_tasks_by_slot, own_volume_nodes
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

@@ -17,7 +17,7 @@ from pyswarm.manager.reboots.degraded_services import (
     last_replicas_on,
 )
 from pyswarm.manager.reboots.state import is_held_for_reboot
-from pyswarm.manager.scheduler.volume_placement import follows_volumes
+from pyswarm.manager.scheduler.volume_locations import follows_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.pools import PoolReports

@@ -15,7 +15,7 @@ from pyswarm.manager.explain.preview import ServicePreview, forecast
 from pyswarm.manager.orchestrator.moves.drain import starts_first
 from pyswarm.manager.reboots.checks import ClusterHealth
 from pyswarm.manager.reboots.requests import start
-from pyswarm.manager.scheduler.volume_placement import keeps_data
+from pyswarm.manager.scheduler.volume_locations import keeps_data
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Attachment, Node, Service

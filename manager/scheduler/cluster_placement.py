@@ -18,14 +18,12 @@ from pyswarm.manager.scheduler.filters import READY, explain, refusal
 from pyswarm.manager.scheduler.least_loaded import PlacementResult
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.volume_holds import converted_volume_wait, hold_of, start_holds
-from pyswarm.manager.scheduler.volume_locations import VolumeLocations
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, keeps_data, volumes_of
 from pyswarm.manager.scheduler.volume_placement import (
     VolumeNode,
     destination_of,
-    keeps_data,
     last_tasks_by_slot,
     unready_state,
-    volumes_of,
     waits_for_writer,
 )
 from pyswarm.manager.store.snapshot import Snapshot

@@ -9,10 +9,9 @@ from typing import NamedTuple
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_mounts
 from pyswarm.common.specs.volume_options import single_node_volumes
-from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.cluster_users import is_created
 from pyswarm.manager.scheduler.single_node import groups_of
-from pyswarm.manager.scheduler.volume_locations import VolumeLocations, local_volumes
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, local_volumes, name_on_node
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
@@ -98,12 +97,6 @@ def volumes_on_node(revision: Revision, slot: int, node: Node | None) -> list[st
     local = local_volumes(revision.task_template, revision.service_name, slot)
     cluster = cluster_mounts(revision.task_template, revision.service_name, slot)
     return [*(name_on_node(name, node) for name in local), *cluster]
-
-
-def name_on_node(volume: str, node: Node | None) -> str:
-    if node is None:
-        return volume
-    return expand_placeholders(volume, {".Node.ID": node.id, ".Node.Hostname": node.description.hostname})
 
 
 def _holds_on(snapshot: Snapshot, volume: str) -> Iterator[VolumeHold]:

@@ -2,11 +2,13 @@
 
 The evidence is the `VolumeHome` records and the tasks that mount the volume, both found through indexes of the store,
 and corrected for moves and restores (`volume_relocation.py`).
-Whether a task then goes to such a node, or waits for it, is decided in `volume_placement.py`.
+Whether a task then goes to such a node, or waits for it, is decided in `volume_placement.py`. The predicates on
+a task's mounts are here, so that the dispatcher can use them without importing the scheduler.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import IntEnum
+from heapq import nsmallest
 from typing import TYPE_CHECKING, NamedTuple
 
 from pyswarm.common.rules.mount_claims import slot_values
@@ -18,13 +20,17 @@ from pyswarm.common.specs.volume_options import (
 )
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.volume_relocation import data_node, placed_at, relocated_volumes, relocation_of
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Revision, Service, Task, VolumeHome
+from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import TaskState, VolumePolicy
 
 if TYPE_CHECKING:
     from pyswarm.manager.scheduler.single_node import VolumeGroups
+
+NAMES_MAX = 3
+"""The maximum number of nodes that a message lists by name."""
 
 
 class Evidence(IntEnum):
@@ -196,3 +202,53 @@ def _evidence_of(service: Service | None, volume: str, slot: int, *, was_written
     if was_written is False or (was_written is None and writes is False):
         return Evidence.READER
     return Evidence.OWNER if service is not None and writes and not service.spec.mode.is_job else Evidence.PAST_WRITER
+
+
+def keeps_data(template: TaskSpec) -> bool:
+    """Whether tasks leave data on their node for later tasks. An anonymous volume is removed with its container."""
+    mounts = mounts_of(template)  # most tasks have none, and this runs for every group of tasks
+    return bool(mounts) and any(map(is_node_local_volume, mounts))
+
+
+def follows_volumes(template: TaskSpec) -> bool:
+    """Whether `local` or `cluster` volumes determine the node of such a task."""
+    mounts = mounts_of(template)
+    return bool(mounts) and any(is_node_local_volume(mount) or is_cluster_mount(mount) for mount in mounts)
+
+
+def volumes_of(template: TaskSpec) -> frozenset[str]:
+    """Return the names of the volumes in which tasks leave data."""
+    return frozenset([mount.source for mount in mounts_of(template) if is_node_local_volume(mount)])
+
+
+def written_directories(template: TaskSpec) -> frozenset[str]:
+    """Return the names of the volumes that tasks write, and that are plain directories of their node."""
+    mounts = (mount for mount in mounts_of(template) if is_node_local_volume(mount) and not mount.read_only)
+    return frozenset([mount.source for mount in mounts if mount.volume is None or not mount.volume.options])
+
+
+def waits_for_data(snapshot: Snapshot, service: Service | None) -> bool:
+    """Whether a service's tasks wait for their data, which requires that all managers support volume policies."""
+    is_supported = can_store(snapshot, "ServiceSpec.volume_policy")
+    return is_supported and (service is None or service.spec.volume_policy is not VolumePolicy.EMPTY)
+
+
+def is_pinned_to_data(snapshot: Snapshot, service: Service | None) -> bool:
+    """Whether a service's tasks wait for the node with their volumes. Global tasks are bound to a node anyway."""
+    return (
+        service is not None
+        and waits_for_data(snapshot, service)
+        and not service.spec.mode.is_per_node
+        and keeps_data(service.spec.task_template)
+    )
+
+
+def name_on_node(volume: str, node: Node | None) -> str:
+    if node is None:
+        return volume
+    return expand_placeholders(volume, {".Node.ID": node.id, ".Node.Hostname": node.description.hostname})
+
+
+def name_list(names: Collection[str]) -> str:
+    first = nsmallest(NAMES_MAX, names)
+    return " and ".join(first) + (f" and {len(names) - len(first)} more" if len(names) > len(first) else "")

@@ -14,7 +14,6 @@ with single-node volumes, `single_node.py` chooses the node.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from heapq import nsmallest
 from typing import NamedTuple
 
 from pyswarm.common.rules.mount_claims import (
@@ -26,7 +25,7 @@ from pyswarm.common.rules.mount_claims import (
     slot_values,
 )
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.specs.volume_options import is_cluster_mount, is_node_local_volume, single_node_volumes
+from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.reboots.state import is_awaited
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
@@ -39,24 +38,26 @@ from pyswarm.manager.scheduler.volume_holds import VolumeHold, converted_volume_
 from pyswarm.manager.scheduler.volume_locations import (
     Evidence,
     VolumeLocations,
+    follows_volumes,
     has_run,
     has_seeded,
+    is_pinned_to_data,
+    keeps_data,
     local_volumes,
+    name_list,
     volume_location_id,
+    volumes_of,
+    waits_for_data,
 )
 from pyswarm.manager.scheduler.volume_relocation import data_node, placed_at, relocated_volumes, relocation_of
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost, satisfies
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
-from pyswarm.proto.model.states import Availability, NodeState, TaskState, VolumePolicy
+from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
 _STILL_STOPPING = "is still stopping the previous task"
-
-NAMES_MAX = 3
-"""The maximum number of nodes that a message lists by name."""
 
 
 class VolumeNode(NamedTuple):
@@ -79,45 +80,6 @@ class Destination(NamedTuple):
     is_required: bool = True
     split: Mapping[str, Mapping[str, str]] | None = None
     duplicate: str = ""
-
-
-def keeps_data(template: TaskSpec) -> bool:
-    """Whether tasks leave data on their node for later tasks. An anonymous volume is removed with its container."""
-    mounts = mounts_of(template)  # most tasks have none, and this runs for every group of tasks
-    return bool(mounts) and any(map(is_node_local_volume, mounts))
-
-
-def follows_volumes(template: TaskSpec) -> bool:
-    """Whether `local` or `cluster` volumes determine the node of such a task."""
-    mounts = mounts_of(template)
-    return bool(mounts) and any(is_node_local_volume(mount) or is_cluster_mount(mount) for mount in mounts)
-
-
-def volumes_of(template: TaskSpec) -> frozenset[str]:
-    """Return the names of the volumes in which tasks leave data."""
-    return frozenset([mount.source for mount in mounts_of(template) if is_node_local_volume(mount)])
-
-
-def written_directories(template: TaskSpec) -> frozenset[str]:
-    """Return the names of the volumes that tasks write, and that are plain directories of their node."""
-    mounts = (mount for mount in mounts_of(template) if is_node_local_volume(mount) and not mount.read_only)
-    return frozenset([mount.source for mount in mounts if mount.volume is None or not mount.volume.options])
-
-
-def _waits_for_data(snapshot: Snapshot, service: Service | None) -> bool:
-    """Whether a service's tasks wait for their data, which requires that all managers support volume policies."""
-    is_supported = can_store(snapshot, "ServiceSpec.volume_policy")
-    return is_supported and (service is None or service.spec.volume_policy is not VolumePolicy.EMPTY)
-
-
-def is_pinned_to_data(snapshot: Snapshot, service: Service | None) -> bool:
-    """Whether a service's tasks wait for the node with their volumes. Global tasks are bound to a node anyway."""
-    return (
-        service is not None
-        and _waits_for_data(snapshot, service)
-        and not service.spec.mode.is_per_node
-        and keeps_data(service.spec.task_template)
-    )
 
 
 def scheduling_order(snapshot: Snapshot, revision: Revision, task: Task) -> int:
@@ -386,11 +348,6 @@ def locations_text(split: Mapping[str, Mapping[str, str]]) -> str:
     return ", ".join(f"{volume} on {name_list(names.values())}" for volume, names in split.items())
 
 
-def name_list(names: Collection[str]) -> str:
-    first = nsmallest(NAMES_MAX, names)
-    return " and ".join(first) + (f" and {len(names) - len(first)} more" if len(names) > len(first) else "")
-
-
 def _place_with_data(
     snapshot: Snapshot,
     task: Task,
@@ -401,7 +358,7 @@ def _place_with_data(
     now: float,
 ) -> tuple[Task, str, Why] | None:
     """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
-    waits = destination.is_required and _waits_for_data(snapshot, snapshot.service(revision.service_id))
+    waits = destination.is_required and waits_for_data(snapshot, snapshot.service(revision.service_id))
     volume_nodes = destination.volume_nodes
     if not volume_nodes or (not waits and volume_nodes[0].last is not None and volume_nodes[0].last.move is not None):
         return None

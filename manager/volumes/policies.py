@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.backup_labels import backup_label_problems, labelled_mounts, policy_of
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.scheduler.volume_holds import name_on_node, volumes_on_node
-from pyswarm.manager.scheduler.volume_locations import has_run
+from pyswarm.manager.scheduler.volume_holds import volumes_on_node
+from pyswarm.manager.scheduler.volume_locations import has_run, name_on_node
 from pyswarm.manager.scheduler.volume_relocation import data_node, placed_at, relocation_of
 from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot

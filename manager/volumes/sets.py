@@ -19,9 +19,9 @@ from pyswarm.manager.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.scheduler.filters import is_ready, refusal
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.single_node import groups_of
-from pyswarm.manager.scheduler.volume_holds import name_on_node, volumes_on_node
-from pyswarm.manager.scheduler.volume_locations import VolumeLocations, has_run, local_volumes
-from pyswarm.manager.scheduler.volume_placement import last_tasks_by_slot, volumes_of
+from pyswarm.manager.scheduler.volume_holds import volumes_on_node
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, has_run, local_volumes, name_on_node, volumes_of
+from pyswarm.manager.scheduler.volume_placement import last_tasks_by_slot
 from pyswarm.manager.scheduler.volume_relocation import data_node, placed_at, relocation_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost

@@ -2,12 +2,8 @@
 
 from collections.abc import Iterator
 
-from pyswarm.manager.scheduler.volume_placement import (
-    is_pinned_to_data,
-    last_tasks_by_slot,
-    own_volume_nodes,
-    volumes_of,
-)
+from pyswarm.manager.scheduler.volume_locations import is_pinned_to_data, volumes_of
+from pyswarm.manager.scheduler.volume_placement import last_tasks_by_slot, own_volume_nodes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.state import find_cluster_volume
 from pyswarm.manager.volumes.data_sources import is_unusable

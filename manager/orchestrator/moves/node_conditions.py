@@ -12,8 +12,8 @@ from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.orchestrator.slots import Slot
 from pyswarm.manager.scheduler.filters import lowest_severity
 from pyswarm.manager.scheduler.node_info import NodeInfo
-from pyswarm.manager.scheduler.volume_locations import VolumeLocations
-from pyswarm.manager.scheduler.volume_placement import awaited_volume_nodes_of, is_pinned_to_data, keeps_data
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, is_pinned_to_data, keeps_data
+from pyswarm.manager.scheduler.volume_placement import awaited_volume_nodes_of
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot

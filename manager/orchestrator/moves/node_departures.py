@@ -13,8 +13,7 @@ from pyswarm.manager.operations.nodes import remove_node, volume_operation_on
 from pyswarm.manager.orchestrator.moves.drain import drain_deadline
 from pyswarm.manager.reboots.state import is_awaited
 from pyswarm.manager.scheduler.cluster_users import cluster_volumes_on
-from pyswarm.manager.scheduler.volume_locations import local_volumes
-from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data
+from pyswarm.manager.scheduler.volume_locations import is_pinned_to_data, local_volumes
 from pyswarm.manager.scheduler.volume_relocation import placed_at, relocation_of
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.reasons import storable

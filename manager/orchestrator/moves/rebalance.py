@@ -23,7 +23,7 @@ from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.ranking import Path, Ranking
 from pyswarm.manager.scheduler.schedule import place_one
 from pyswarm.manager.scheduler.spread import SpreadPlacer
-from pyswarm.manager.scheduler.volume_placement import keeps_data
+from pyswarm.manager.scheduler.volume_locations import keeps_data
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import severity_of
