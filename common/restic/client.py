@@ -75,11 +75,6 @@ class Restic:
                 remedy="Put that file back, or move the directory away to start a new repository.",
             )
         await self._run(commands.INIT)
-        if self.repository.is_directory:
-            # Imported on first use: the runtime needs `cryptography` for nothing else.
-            from pyswarm.common.restic.key_file import lower_scrypt_cost
-
-            await asyncio.to_thread(lower_scrypt_cost, Path(self.repository.location), self.repository.password)
 
     async def ensure_exists(self) -> list[ResticSnapshot]:
         """Return the backups, after creating the repository if the store reports it missing.

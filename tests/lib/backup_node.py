@@ -90,7 +90,7 @@ class BackupNode:
 
 
 def weaken_key(repository: Path, password: str, *, new_password: str = "") -> None:
-    """Encrypt the repository's key with the cheapest scrypt parameters, which makes each restic start sooner."""
+    """Encrypt the repository's key with the cheapest scrypt parameters, which saves each restic half a second."""
     (file,) = (repository / "keys").iterdir()
     record = json.loads(file.read_text())
     salt, sealed = b64decode(record["salt"]), b64decode(record["data"])

@@ -42,7 +42,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _PROCESSES_MAX: Final = 2
-"""The maximum number of restic processes per job. Each may take 0.5 s to start, and holds an index in memory."""
+"""The maximum number of restic processes per job. Each takes 0.5 s to derive its key, and holds an index in memory."""
 
 _FLUSH_SECONDS: Final = 1.0
 
