@@ -55,8 +55,9 @@ def backup_and_restore(bench: VolumeBench) -> Iterator[Comparison]:
             yield Comparison(f"{driver}_backup_and_forget", "restic backup, forget", totals)
     # Last, because each new volume makes the leader back up the cluster's state.
     for driver in PORTS:
-        plain, verified = zip(*(_restore(bench, driver, number) for number in range(bench.rounds)), strict=True)
+        plain, verified, repeated = zip(*(_restore(bench, driver, n) for n in range(bench.rounds)), strict=True)
         yield Comparison(f"{driver}_restore", "restic restore", plain, at_most=1.2)
+        yield Comparison(f"{driver}_restore_repeated", "restic restore", repeated, at_most=1.2)
         yield Comparison(f"{driver}_restore_verify", "restic restore --verify", verified)
 
 
@@ -177,18 +178,29 @@ def _forget(bench: VolumeBench, volume: str) -> tuple[float, float]:
 
 
 def _restore(bench: VolumeBench, volume: str, number: int) -> list[tuple[float, float]]:
-    """Return a sample against a plain restore, and one against a verified restore."""
-    (host, _), copy_name = bench.hosts(volume), f"copy-{volume}-{number}"
+    """Return our first restore against a plain and a verified one, and our second against the plain one.
+
+    The first grows the pool, and a virtual disk may be slower on the first write to a block. The peer and our second
+    restore write to the space that has been freed since.
+    """
+    host, _ = bench.hosts(volume)
+    first = _restore_and_remove(bench, volume, f"copy-{volume}-{number}")
     directory = (host.state if volume == "local" else pool_of(host)) / "by-hand"
-    ours = _profile(bench, host, "restore", "--yes", "--as", copy_name, volume)
+    plain = seconds_of(_restore_by_hand, bench, host, volume, directory)
+    _remove(host, directory)
+    verified = seconds_of(_restore_by_hand, bench, host, volume, directory, "--verify")
+    _remove(host, directory)
+    second = _restore_and_remove(bench, volume, f"second-copy-{volume}-{number}")
+    return [(first, plain), (first, verified), (second, plain)]
+
+
+def _restore_and_remove(bench: VolumeBench, volume: str, copy_name: str) -> float:
+    host, _ = bench.hosts(volume)
+    seconds = _profile(bench, host, "restore", "--yes", "--as", copy_name, volume)
     quiet_at = time.monotonic() + _CLUSTER_BACKUP_SECONDS
     _remove(host, bench.data_directory(volume, copy_name=copy_name) / "pg")
     time.sleep(max(0, quiet_at - time.monotonic()))
-    samples = []
-    for options in ((), ("--verify",)):
-        samples.append((ours, seconds_of(_restore_by_hand, bench, host, volume, directory, *options)))
-        _remove(host, directory)
-    return samples
+    return seconds
 
 
 def _remove(host: LabHost, directory: Path) -> None:
