@@ -1,23 +1,25 @@
 """A caller's role and scope (pure). Root, nodes and admins are all unrestricted here.
 
-redaction.py is imported when a viewer or an operator first calls, like the rules in checks.py.
+scope.py and redaction.py are imported when a viewer or an operator first calls, like the rules in checks.py.
 """
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.access.scope import Labelled, Scope
 from pyswarm.manager.hidden_names import name_filter
 from pyswarm.manager.routes.writes import with_requested_specs
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import AsSent, ClusterImage, Service
 from pyswarm.proto.model.users import User, UserRole
+
+if TYPE_CHECKING:
+    from pyswarm.manager.access.scope import Labelled, Scope
 
 Stored = TypeVar("Stored", bound=Object)
 
@@ -26,13 +28,13 @@ class Rights(Struct, frozen=True):
     """Without a `scope`, the role applies to the whole cluster."""
 
     role: UserRole
-    scope: Scope | None = None
+    scope: "Scope | None" = None
 
     @property
     def is_admin(self) -> bool:
         return self.role is UserRole.ADMIN
 
-    def can_see(self, subject: Labelled) -> bool:
+    def can_see(self, subject: "Labelled") -> bool:
         return self.scope is None or self.scope.can_see(subject)
 
     def has_stack(self, stack: str) -> bool:
@@ -83,6 +85,8 @@ def rights_of(user: User | None) -> Rights:
     """Return a user's rights. None stands for a caller that is not a user."""
     if user is None or user.spec.role is UserRole.ADMIN:
         return UNRESTRICTED
+    from pyswarm.manager.access.scope import Scope
+
     return Rights(user.spec.role, Scope.of(user.spec) if user.spec.is_scoped else None)
 
 
