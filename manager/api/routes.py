@@ -33,7 +33,7 @@ from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.route_traffic import RouteTraffic
 from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, Proxy, ProxySpec
-from pyswarm.proto.v1 import logs_pb2, routes_pb2_grpc, types_pb2
+from pyswarm.proto.v1 import logs_pb2, types_pb2
 from pyswarm.proto.v1 import routes_pb2 as pb
 
 if TYPE_CHECKING:
@@ -57,10 +57,6 @@ class RoutesServicer:
         self._writer = writer
         self._consensus = consensus
         self._clock = clock
-
-    def add_to_server(self, server: Any) -> None:
-        servicer: Any = self
-        routes_pb2_grpc.add_RoutesServicer_to_server(servicer, server)
 
     async def ListRoutes(self, request: pb.ListRoutesRequest, context: Any) -> pb.ListRoutesResponse:
         await self._consensus.read_barrier()

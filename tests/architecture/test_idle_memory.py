@@ -13,7 +13,28 @@ from pyswarm.manager.ca.root import new_key, self_signed_root
 _FOR_OTHERS = {"yaml", "difflib", "zoneinfo", "pyswarm.cli", "pyswarm.engine", "pyswarm.cli.compose"}
 _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
 """Loaded if a module imports protobuf's descriptors before pyswarm.proto.v1, which defers it."""
-_OF_USERS = {"pyswarm.manager.access.writes", "pyswarm.manager.access.elevation"}
+_NOT_FOR_A_MANAGER_WITH_SERVICES = {
+    "csv",
+    "pyswarm.common.validation.specs",
+    "pyswarm.manager.access.elevation",
+    "pyswarm.manager.access.redaction",
+    "pyswarm.manager.access.scope",
+    "pyswarm.manager.access.writes",
+    "pyswarm.manager.api.identity.users",
+    "pyswarm.manager.api.routes",
+    "pyswarm.manager.api.storage",
+    "pyswarm.manager.audit.query",
+    "pyswarm.manager.explain",
+    "pyswarm.manager.operations.stacks",
+    "pyswarm.manager.orchestrator.autoscale",
+    "pyswarm.manager.volumes.data_sources",
+    "pyswarm.proto.v1.control_pb2_grpc",
+}
+_NOT_FOR_THE_MANAGER = _NOT_FOR_A_MANAGER_WITH_SERVICES | {
+    "pyswarm.manager.operations.services",
+    "pyswarm.manager.orchestrator.reconcile",
+    "pyswarm.manager.scheduler.filters",
+}
 _NOT_FOR_THE_RUNTIME = {
     "aiohttp",
     "yarl",
@@ -56,7 +77,10 @@ DAEMONS = {
         ("worker.member",),
         {"aiohttp", "pysyncobj", "pyswarm.manager", "pyswarm.agent_runtime"} | _NOT_FOR_THE_WORKER,
     ),
-    "manager.main": (("manager.daemon",), {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"} | _OF_USERS),
+    "manager.main": (
+        ("manager.daemon",),
+        {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"} | _NOT_FOR_THE_MANAGER,
+    ),
     "agent_runtime.main": (("agent_runtime.image.store",), _OF_CERTIFICATES | _NOT_FOR_THE_RUNTIME),
 }
 """For each daemon: what it also imports once it is working, and what it must not import."""
@@ -92,6 +116,14 @@ def test_a_runtime_with_containers_imports_no_feature_that_they_do_not_use():
     assert "container.launch" in loaded
     unused = {"container.copy_files", "container.exec.launcher", "container.logs.sinks", "image.registry.client"}
     assert loaded & {*unused, "gzip", "tarfile", "zstandard"} == set()
+
+
+@pytest.mark.long
+def test_a_manager_with_services_imports_no_feature_that_they_do_not_use():
+    command = [sys.executable, "-c", LOADED, "manager.main", "manager.daemon", "manager.leader.loop"]
+    loaded = set(subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()[-1].split())
+    assert "pyswarm.manager.orchestrator.reconcile" in loaded
+    assert loaded & _NOT_FOR_A_MANAGER_WITH_SERVICES == set()
 
 
 def test_the_runtime_starts_without_argparse_and_ca_certificates(tmp_path: Path):
