@@ -1,6 +1,6 @@
 """Register a gRPC service from its protobuf descriptor, and create its servicer at the first authorized call.
 
-A daemon then loads neither the servicer's modules nor the generated `_pb2_grpc` module for a service that nobody calls.
+For a service that is never called, a daemon loads neither the servicer's modules nor the generated `_pb2_grpc` module.
 The `_pb2` module is loaded, because it holds the access rules (access.py).
 """
 
