@@ -1,25 +1,21 @@
-"""A caller's role and scope (pure). Root, nodes and admins are all unrestricted here.
-
-scope.py and redaction.py are imported when a viewer or an operator first calls, like the rules in checks.py.
-"""
+"""A caller's role and scope (pure). Root, nodes and admins are all unrestricted here."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import Final, TypeVar, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.manager.access import redaction
+from pyswarm.manager.access.scope import Labelled, Scope
 from pyswarm.manager.hidden_names import name_filter
 from pyswarm.manager.routes.writes import with_requested_specs
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import AsSent, ClusterImage, Service
 from pyswarm.proto.model.users import User, UserRole
-
-if TYPE_CHECKING:
-    from pyswarm.manager.access.scope import Labelled, Scope
 
 Stored = TypeVar("Stored", bound=Object)
 
@@ -28,13 +24,13 @@ class Rights(Struct, frozen=True):
     """Without a `scope`, the role applies to the whole cluster."""
 
     role: UserRole
-    scope: "Scope | None" = None
+    scope: Scope | None = None
 
     @property
     def is_admin(self) -> bool:
         return self.role is UserRole.ADMIN
 
-    def can_see(self, subject: "Labelled") -> bool:
+    def can_see(self, subject: Labelled) -> bool:
         return self.scope is None or self.scope.can_see(subject)
 
     def has_stack(self, stack: str) -> bool:
@@ -47,26 +43,15 @@ class Rights(Struct, frozen=True):
         """Return a visible object as this caller may read it."""
         if isinstance(subject, Service):
             subject = cast("Stored", with_requested_specs(subject))
-        if self.is_admin:
-            return subject
-        from pyswarm.manager.access import redaction
-
-        return redaction.redact(subject, self.role, self.scope)
+        return subject if self.is_admin else redaction.redact(subject, self.role, self.scope)
 
     def mask(self, text: str) -> str:
         """Hide the names of other stacks' objects in a stored status message or an agent's error."""
-        if self.scope is None:
-            return text
-        from pyswarm.manager.access import redaction
-
-        return redaction.mask(text, self.scope)
+        return text if self.scope is None else redaction.mask(text, self.scope)
 
     @contextmanager
     def masking_errors(self) -> Iterator[None]:
         """Hide other stacks' names in the messages that are composed in the block. Planning sees all stacks."""
-        if self.scope is not None:
-            from pyswarm.manager.access import redaction
-
         token = name_filter.set(None if self.scope is None else partial(redaction.is_visible, scope=self.scope))
         try:
             yield
@@ -85,8 +70,6 @@ def rights_of(user: User | None) -> Rights:
     """Return a user's rights. None stands for a caller that is not a user."""
     if user is None or user.spec.role is UserRole.ADMIN:
         return UNRESTRICTED
-    from pyswarm.manager.access.scope import Scope
-
     return Rights(user.spec.role, Scope.of(user.spec) if user.spec.is_scoped else None)
 
 

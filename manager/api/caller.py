@@ -1,7 +1,4 @@
-"""Connect the caller of the current RPC to the pure rules of manager/access.
-
-view.py is imported when a user who is limited to stacks first calls.
-"""
+"""Connect the caller of the current RPC to the pure rules of manager/access."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -11,6 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.rpc.identity import current_user, is_in_call
 from pyswarm.manager.access.checks import authorize
 from pyswarm.manager.access.rights import Rights, rights_of
+from pyswarm.manager.access.view import EventFilter, view_of
 from pyswarm.manager.routes.ownership import check_callers_changes
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
@@ -36,16 +34,10 @@ def commit_filter(rights: Rights) -> Callable[[Commit], Commit]:
     """
     if rights.scope is None:
         return lambda commit: commit
-    from pyswarm.manager.access.view import EventFilter
-
     events = EventFilter(rights.scope)
     return lambda commit: replace(commit, events=events.visible(commit.events, commit.snapshot))
 
 
 async def visible_part(snapshot: Snapshot, rights: Rights) -> Snapshot:
     """Return the snapshot as the caller sees it. Filtering scans all services, which is too slow for the event loop."""
-    if rights.scope is None:
-        return snapshot
-    from pyswarm.manager.access.view import view_of
-
-    return await asyncio.to_thread(view_of, snapshot, rights)
+    return snapshot if rights.scope is None else await asyncio.to_thread(view_of, snapshot, rights)

@@ -34,6 +34,8 @@ from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import satisfies
 from pyswarm.manager.volumes.cluster.state import check_options_storable, cluster_of, find_cluster_volume, with_cluster
+from pyswarm.manager.volumes.data_sources import recovery_remedy
+from pyswarm.manager.volumes.records import record_for
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, map_containers, mounts_of
@@ -189,10 +191,6 @@ class _Deployment:
         ((node_id, node_name),) = nodes.items()
         node, prefix = self._before.node(node_id), f"{prefix}: its data is on node {node_name}"
         if node is None:
-            # Imported here, because a cluster without volume operations needs neither.
-            from pyswarm.manager.volumes.data_sources import recovery_remedy
-            from pyswarm.manager.volumes.records import record_for
-
             recovery = recovery_remedy(self._before, record_for(self._before, name, node_id, node_name))
             remedy = f"{recovery} Convert it afterwards, or use another name to start empty."
             raise FailedPrecondition(f"{prefix}, which was removed", remedy=remedy)

@@ -17,8 +17,6 @@ _NOT_FOR_A_MANAGER_WITH_SERVICES = {
     "csv",
     "pyswarm.common.validation.specs",
     "pyswarm.manager.access.elevation",
-    "pyswarm.manager.access.redaction",
-    "pyswarm.manager.access.scope",
     "pyswarm.manager.access.writes",
     "pyswarm.manager.api.identity.users",
     "pyswarm.manager.api.routes",
@@ -27,7 +25,6 @@ _NOT_FOR_A_MANAGER_WITH_SERVICES = {
     "pyswarm.manager.explain",
     "pyswarm.manager.operations.stacks",
     "pyswarm.manager.orchestrator.autoscale",
-    "pyswarm.manager.volumes.data_sources",
     "pyswarm.proto.v1.control_pb2_grpc",
 }
 _NOT_FOR_THE_MANAGER = _NOT_FOR_A_MANAGER_WITH_SERVICES | {
