@@ -120,6 +120,24 @@ def test_every_refused_handshake_is_logged_with_the_peer_and_the_cause(daemon: D
         assert reason in log[0]
 
 
+def test_the_stacks_of_a_daemon_that_holds_the_gil_reach_its_log():
+    script = """
+import asyncio, ctypes, os, signal
+from pyswarm.common.daemon.loop_heartbeat import DUMP_STACKS_SIGNAL, start_heartbeat
+from pyswarm.common.rpc import core_log
+async def hang():
+    start_heartbeat()
+    send = ctypes.PyDLL(None).kill  # does not release the GIL
+    send(os.getpid(), DUMP_STACKS_SIGNAL)
+    send(os.getpid(), signal.SIGKILL)
+core_log.install()
+asyncio.run(hang())
+"""
+    assert (
+        "in hang" in subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False).stderr
+    )
+
+
 def test_a_probe_that_hangs_up_is_no_refusal(daemon: Daemon):
     with socket.create_connection(("127.0.0.1", daemon.port)) as probe:
         own = "{}:{}".format(*probe.getsockname())
