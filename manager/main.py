@@ -51,7 +51,7 @@ thread; with Python's default of 5 ms, one such wait took as long as ten writes.
 def main() -> None:
     options = {"--unlock-keys-on-stdin": {"action": "store_true", "help": "read unlock keys, one per line, until EOF"}}
     arguments = read_arguments("pyswarm-manager", "the manager daemon; pyswarmd starts it on managers", options)
-    # gRPC must not be imported before its core's log output is redirected.
+    # Unless it was preloaded, gRPC must not be imported before this call.
     core_log.install()
     from pyswarm.manager.daemon import ManagerDaemon
 

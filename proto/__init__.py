@@ -23,6 +23,6 @@ IS_TLS_1_3_ONLY: Final = (
 
 os.environ["GRPC_SSL_CIPHER_SUITES"] = _UNUSABLE_TLS_1_2_SUITE
 
-# Keep gRPC core's log off the terminal: a failed call reports its cause as an error. Daemons that serve TLS capture
+# Keep gRPC core's log off the terminal: a failed call reports its cause as an error. Daemons capture
 # that log instead (common/rpc/core_log.py).
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")

@@ -25,6 +25,7 @@ from pyswarm.common.exception_groups import first_error
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rpc import core_log
 from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import SwarmError
@@ -147,6 +148,7 @@ async def _run(paths: NodePaths, settings: NodeSettings) -> None:
 
 def main() -> None:
     arguments = read_arguments("pyswarm-worker", "the worker daemon; pyswarmd starts it on every node")
+    core_log.capture_if_tracing()
     paths = NodePaths.from_environment(arguments.root)
     settings = load_startup_settings(paths, component="worker")
     gc.freeze()

@@ -1,8 +1,9 @@
 """Log failed TLS handshakes, with peer and reason, by capturing gRPC core's output.
 
 A failed handshake never becomes a call, so no interceptor sees it. The core only writes to standard error, and names
-the peer only when tracing. A daemon that serves TLS therefore has the core trace handshakes into a pipe, which a
-dedicated thread reads. The core's other output is passed on to the real standard error.
+the peer only when tracing. The manager therefore has the core trace handshakes into a pipe, which a dedicated thread
+reads. The core's other output is passed on to the real standard error. Tracing cannot be changed once gRPC is imported,
+so daemons that share a preloaded gRPC with the manager capture its output too.
 
 Python's own output goes there directly, including a fatal error's traceback. What the core writes just as it aborts the
 process may be lost with the pipe.
@@ -57,12 +58,26 @@ class HandshakeFailureLog:
 
 
 def install() -> None:
-    """Capture the core's output for the rest of the process. Call it once, before gRPC is imported."""
+    """Trace handshakes and capture the core's output for the rest of the process. Call it once."""
+    enable_tracing()
+    capture_if_tracing()
+
+
+def enable_tracing() -> None:
+    """Call it before gRPC is imported. It only changes the environment, so the process may still fork."""
+    if _is_tracing():
+        return
     if "grpc" in sys.modules:
         raise RuntimeError("gRPC reads its settings when it is imported: call core_log.install() first")
     os.environ["GRPC_TRACE"] = ",".join(filter(None, (os.environ.get("GRPC_TRACE"), TRACER)))
     # A lower verbosity would hide the failed handshakes.
     os.environ.pop("GRPC_VERBOSITY", None)
+
+
+def capture_if_tracing() -> None:
+    """Capture the core's output for the rest of the process, if `enable_tracing` was called. Call it once."""
+    if not _is_tracing():
+        return
     stderr = os.fdopen(os.dup(2), "w", buffering=1, errors="backslashreplace")
     read_end, write_end = os.pipe()
     with contextlib.suppress(PermissionError):
@@ -77,6 +92,11 @@ def install() -> None:
     reader = threading.Thread(target=_read, args=(read_end, stderr), name="core-log", daemon=True)
     reader.start()
     atexit.register(_restore, stderr, reader)
+
+
+def _is_tracing() -> bool:
+    """False again after an exec, because importing `pyswarm.proto` sets the verbosity."""
+    return TRACER in os.environ.get("GRPC_TRACE", "").split(",") and "GRPC_VERBOSITY" not in os.environ
 
 
 def _restore(stderr: TextIO, reader: threading.Thread) -> None:

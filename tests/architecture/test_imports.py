@@ -43,8 +43,8 @@ PURE_MODULES = (
     "pyswarm.manager.store.snapshot_codec",
 )
 
-SHARED_FOR_ONE_PACKAGE = {"pyswarm.common.rpc.core_lines", "pyswarm.common.rpc.core_log", "pyswarm.common.rpc.forward"}
-"""Only the manager uses them, but they are released as public modules, which client programs may import."""
+SHARED_FOR_ONE_PACKAGE = {"pyswarm.common.rpc.forward"}
+"""Only the manager uses it, but it is released as a public module, which client programs may import."""
 
 
 def pure_modules() -> list[str]:

@@ -95,6 +95,13 @@ def test_the_raft_port_takes_only_managers_of_this_cluster(cluster: Cluster):
     _handshake_refusal_is_logged(cluster, lines)
 
 
+@pytest.mark.journey
+def test_tracing_handshakes_leaves_nothing_in_the_daemons_logs(cluster: Cluster):
+    cluster.pyswarm("ps", on="m1")
+    for daemon in ("pyswarm-manager", "pyswarm-worker", "pyswarm-runtime"):
+        assert "handshaker" not in cluster.log("m1", daemon)
+
+
 def _probe(cluster: Cluster, port: int, *arguments: str) -> str:
     return cluster.lab.host("w1").run(sys.executable, "-c", PROBE, str(port), *arguments).stdout.strip()
 

@@ -19,6 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
 
+from pyswarm.common.rpc import core_log
 from pyswarm.worker.supervisor.prctl import set_command_line
 
 _OF_ALL_DAEMONS = (
@@ -31,16 +32,14 @@ _OF_ALL_DAEMONS = (
     "pyswarm.common.entropy",
     "pyswarm.common.node.node_record",
     "pyswarm.common.node.settings_file",
-    "pyswarm.common.specs.image_mounts",
+    "pyswarm.common.rpc.server",
     "pyswarm.common.specs.volume_options",
     "pyswarm.common.template.placeholders",
     "pyswarm.common.values.image_reference",
     "pyswarm.proto.codec.errors",
-    "pyswarm.proto.model.objects",
-    "pyswarm.proto.model.volumes",
     "pyswarm.proto.v1.build_pb2",
     "pyswarm.proto.v1.layers_pb2",
-    "pyswarm.proto.v1.runtime_pb2",
+    "pyswarm.proto.v1.runtime_pb2_grpc",
     "pyswarm.proto.v1.volume_jobs_pb2",
 )
 _OF_CLUSTER_MEMBERS = (
@@ -48,21 +47,21 @@ _OF_CLUSTER_MEMBERS = (
     "pyswarm.common.pki.csr",
     "pyswarm.common.pki.identity",
     "pyswarm.common.pki.trust",
+    "pyswarm.common.rpc.client",
     "pyswarm.common.rules.agent_features",
     "pyswarm.common.template.payload_template",
     "pyswarm.proto.codec.messages",
+    "pyswarm.proto.model.objects",
     "pyswarm.proto.v1.ca_pb2",
     "pyswarm.proto.v1.dispatcher_pb2",
     "pyswarm.proto.v1.logs_pb2",
     "pyswarm.proto.v1.raft_pb2",
     "pyswarm.proto.v1.usage_pb2",
 )
-_WITH_GRPC = ("pyswarm.common.rpc.server", "pyswarm.proto.v1.runtime_pb2_grpc")
 
 STAGES = (
-    # The manager changes gRPC's log settings, which gRPC reads when it is imported (common/rpc/core_log.py).
-    ((*_OF_ALL_DAEMONS, *_OF_CLUSTER_MEMBERS), ("pyswarm-manager",)),
-    (_WITH_GRPC, ("pyswarm-runtime", "pyswarm-worker")),
+    (_OF_ALL_DAEMONS, ("pyswarm-runtime",)),
+    (_OF_CLUSTER_MEMBERS, ("pyswarm-manager", "pyswarm-worker")),
 )
 """The modules to import, and the daemons whose standbys are forked after them."""
 
@@ -75,6 +74,7 @@ FileVersions = Mapping[str, tuple[int, int]]
 def main() -> None:
     descriptors = dict(argument.split("=") for argument in sys.argv[1:])
     connections = {name: socket.socket(fileno=int(number)) for name, number in descriptors.items()}
+    core_log.enable_tracing()  # for the manager; gRPC reads this setting when it is imported
     for modules, names in STAGES:
         for module in modules:
             import_module(module)

@@ -24,7 +24,7 @@ import json, os, random, signal, sys, sitecustomize
 from pathlib import Path
 state = {{
     "is_preloaded": "uvloop" in sys.modules,
-    "has_grpc": "grpc" in sys.modules,
+    "has_cryptography": "cryptography" in sys.modules,
     "version": sitecustomize.VERSION,
     "random": random.random(),
     "process": {{
@@ -68,8 +68,8 @@ async def test_a_forked_daemon_differs_from_its_successor_only_in_its_modules(no
     await node.preload()
     node.manager.unlock_keys = ("key",)
     manager, runtime, worker = [await logged_state(daemon) for daemon in (node.manager, node.runtime, node.worker)]
-    assert [(state["is_preloaded"], state["has_grpc"]) for state in (manager, runtime, worker)] == [
-        (True, False), (True, True), (True, True)
+    assert [(state["is_preloaded"], state["has_cryptography"]) for state in (manager, runtime, worker)] == [
+        (True, True), (True, False), (True, True)
     ]  # fmt: skip
     assert runtime["random"] != worker["random"]
     assert (manager["process"]["stdin"], worker["process"]["stdin"]) == ("key", "")
