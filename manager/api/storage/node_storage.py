@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from pyswarm.common.specs.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.dispatcher.assignments import service_volumes_on
@@ -15,6 +16,7 @@ from pyswarm.manager.hidden_names import HIDDEN
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import PermissionDenied, SwarmError
+from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import node_storage_pb2_grpc
 from pyswarm.proto.v1.runtime_pb2 import Volume
@@ -74,6 +76,9 @@ def visible_volumes(
             size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
             row = visible.volumes.add(volume=entry.volume, size_bytes=size_bytes, services=names)
             row.is_lost = name not in present
+            # A volume takes the labels of its mount, where access/redaction.py hides this one too.
+            if rights.role < UserRole.OPERATOR and row.volume.labels.get(SEED_DIGEST_LABEL):
+                row.volume.labels[SEED_DIGEST_LABEL] = HIDDEN
             if rights.scope is not None:
                 row.volume.containers[:] = [HIDDEN] * len(entry.volume.containers)
     return visible

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.node_storage import CONCURRENT_QUERIES, query_nodes
 from pyswarm.cli.view.volumes.node_storage import node_volume_rows
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.specs.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.manager.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.access.scope import Scope
 from pyswarm.manager.api.storage import node_storage
@@ -60,6 +61,14 @@ def test_volumes_have_their_services_and_an_unmeasured_size_is_not_zero():
 def test_a_scoped_user_sees_nothing_of_other_stacks():
     assert [row[0] for row in rows(SHOP_VIEWER)] == ["0af3", "shop_data", "shop_nfs"]
     assert b"wiki" not in visible(SHOP_VIEWER).SerializeToString()
+
+
+@pytest.mark.parametrize(("role", "digest"), [(UserRole.VIEWER, "(hidden)"), (UserRole.OPERATOR, "9f86d0")])
+def test_a_viewer_does_not_see_the_hash_of_the_files_that_seeded_a_volume(role: UserRole, digest: str):
+    volume = runtime_pb2.Volume(name="shop_data", labels={SEED_DIGEST_LABEL: "9f86d0", STACK_LABEL: "shop"})
+    report = pb.NodeStorageReport(volumes=[pb.NodeVolume(volume=volume)])
+    (entry,) = node_storage.visible_volumes(snapshot_of([]), Rights(role), "n1", report).volumes
+    assert dict(entry.volume.labels) == {SEED_DIGEST_LABEL: digest, STACK_LABEL: "shop"}
 
 
 async def test_a_scoped_user_is_refused_the_totals_before_a_node_is_asked(monkeypatch: pytest.MonkeyPatch):
