@@ -25,6 +25,7 @@ log = get_logger(__name__)
 RETRY_SECONDS = 0.5
 
 _ORCHESTRATED_KINDS: Final[tuple[Kind, ...]] = ("service", "revision", "task")
+"""A removed service leaves its revisions and tasks behind, and the next leader may have to delete them."""
 
 
 async def during_leadership(
@@ -72,7 +73,8 @@ async def lead(
 ) -> None:
     """Run all of the leader's loops, and `extra_loops`, until cancelled.
 
-    Long decisions are run through `offload`. The scheduler starts only after `wait_until_schedulable` has returned.
+    The loops of `orchestrate` start with the first service, and its scheduler only after `wait_until_schedulable` has
+    returned. Long decisions are run through `offload`.
     """
     roles = RoleChanges(store=store, writer=writer, consensus=consensus)
     async with asyncio.TaskGroup() as group:

@@ -195,6 +195,17 @@ async def test_a_new_leader_carries_on_where_the_old_one_stopped(led: LeaderHarn
     assert len([t for t in led.tasks() if t.service_id == "web"]) == 3
 
 
+@pytest.mark.parametrize("has_task", [False, True])
+async def test_a_new_leader_cleans_up_after_the_last_service(led: LeaderHarness, has_task: bool):
+    removed = a_service("web")
+    await led.write(Create(a_revision(removed, version=0)))
+    if has_task:
+        await led.write(Create(replace(a_task(service=removed, node="n1", state=TaskState.SHUTDOWN), version=0)))
+    leading = led.lead()
+    await led.until(lambda snapshot: snapshot.count("revision") == snapshot.count("task") == 0)
+    await _end(leading)
+
+
 async def test_a_service_that_is_rolled_back_and_its_revision_are_one_write_however_large(led: LeaderHarness):
     """With two writes, a leader that failed between them would leave tasks that name a revision that is
     never written.
