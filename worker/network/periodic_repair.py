@@ -18,10 +18,12 @@ async def repair_periodically(
     interval_seconds: float,
     part: str,
     failures: RepairFailures | None = None,
+    at_once: bool = False,
 ) -> None:
     """Call `repair` after each interval until cancelled. No failure ends the loop, since that would end the worker.
 
     `part` names what is repaired, for messages. `failures` holds the error for as long as the latest call has failed.
+    With `at_once`, the first call does not wait for an interval.
     """
     tracker = failures or RepairFailures()
     last_unexpected = ""
@@ -41,7 +43,7 @@ async def repair_periodically(
         else:
             tracker.clear(part)
 
-    await run_periodically(attempt, interval_seconds=interval_seconds)
+    await run_periodically(attempt, interval_seconds=interval_seconds, at_once=at_once)
 
 
 def run_all(*steps: Callable[[], None]) -> None:

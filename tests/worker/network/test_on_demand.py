@@ -10,11 +10,19 @@ import pytest
 from lib.network.machine import Machine
 
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
-from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, NetworkSettings, NetworkViewUpdate, Peer
+from pyswarm.proto.model.network_views import (
+    LocalNodeInfo,
+    MeshViewUpdate,
+    NetworkSettings,
+    NetworkViewUpdate,
+    Peer,
+    Share,
+)
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.dns.controller import ServerActivation
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.datapath import prober
 from pyswarm.worker.network.host.plan import ACCESS_TABLES, MESH
 from pyswarm.worker.network.mesh.rules import BALANCING_TABLES
 from pyswarm.worker.network.networks import Networks
@@ -32,6 +40,7 @@ ON_DEMAND = (
     "pyswarm.worker.network.standalone.host_access",
 )
 PLACE = LocalNodeInfo(1, 4789, is_entry=True)
+PEERS = (Peer(1, "n1", "10.9.0.1", 1500), Peer(2, "n2", "10.9.0.2", 1500))
 WITH_NETWORK = NetworkUpdate(
     place=PLACE, networks=(NetworkViewUpdate("a", NetworkSettings("a", "10.0.0.0/20", "10.0.0.1")),)
 )
@@ -62,9 +71,8 @@ async def running_network(paths: NodePaths, *, leaves_state: bool = False) -> As
 
 def test_a_node_without_networks_and_published_ports_loads_no_optional_component(machine: Machine, paths: NodePaths):
     async def scenario() -> None:
-        peers = (Peer(1, "n1", "10.9.0.1", 1500), Peer(2, "n2", "10.9.0.2", 1500))
         async with running_network(paths, leaves_state=True) as networks:
-            networks.take(NetworkUpdate(place=PLACE, mesh=(MeshViewUpdate(True, peers=peers),)))
+            networks.take(NetworkUpdate(place=PLACE, mesh=(MeshViewUpdate(True, peers=PEERS),)))
             await networks.wait_until_applied()
             await networks.join(NetworkRequest("task"))
             await networks.leave("task")
@@ -75,6 +83,26 @@ def test_a_node_without_networks_and_published_ports_loads_no_optional_component
         for module in ON_DEMAND:
             patch.setitem(sys.modules, module, None)
         machine.run(lambda: asyncio.run(scenario()))
+
+
+def test_the_prober_starts_as_soon_as_the_first_published_port_loads_it(
+    machine: Machine, paths: NodePaths, monkeypatch: pytest.MonkeyPatch
+):
+    """The mesh avoids a peer until it has answered a probe."""
+    has_ticked = asyncio.Event()
+
+    async def tick(_: object) -> None:
+        has_ticked.set()
+
+    async def scenario() -> None:
+        async with running_network(paths) as networks:
+            mesh = MeshViewUpdate(True, shares=(Share("tcp", 8080, 2, 1),), peers=PEERS)
+            networks.take(NetworkUpdate(place=PLACE, mesh=(mesh,)))
+            await asyncio.wait_for(has_ticked.wait(), 10)
+
+    monkeypatch.setattr(prober, "TICK_SECONDS", 3600)
+    monkeypatch.setattr(prober.DataPathProber, "tick", tick)
+    machine.run(lambda: asyncio.run(scenario()))
 
 
 def test_a_component_that_fails_to_load_is_a_node_condition_until_a_retry_succeeds(machine: Machine, paths: NodePaths):

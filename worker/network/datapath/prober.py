@@ -93,9 +93,9 @@ class DataPathProber:
             await self._close_taps()  # the overlay namespace may be about to be removed
 
     async def run(self) -> None:
-        """Probe the peers until cancelled."""
+        """Probe the peers until cancelled. It starts at once, because the mesh avoids a peer until it has answered."""
         await repair_periodically(
-            self._tick_if_needed, interval_seconds=TICK_SECONDS, part="the data path to other nodes"
+            self._tick_if_needed, interval_seconds=TICK_SECONDS, part="the data path to other nodes", at_once=True
         )
 
     async def _tick_if_needed(self) -> None:
