@@ -279,7 +279,11 @@ class Agent:
 
     @cached_property
     def _factory(self) -> "TaskFactory":
-        """Loaded with the first task, to save memory on a node that has none."""
+        """Loaded with the first task, to save memory on a node that has none.
+
+        A failed import ends the worker on purpose. Only a new process can recover if an upgrade has replaced the files,
+        and it resumes the task from the journal.
+        """
         from pyswarm.worker.agent.tasks.factory import TaskFactory
 
         return TaskFactory(self._context)

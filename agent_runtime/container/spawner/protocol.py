@@ -60,7 +60,6 @@ MAX_DESCRIPTORS = 250
 
 _encoder = json.JSONEncoder(separators=(",", ":"))
 _ANCILLARY_BYTES = socket.CMSG_LEN(MAX_DESCRIPTORS * 4)
-"""Reused for each message: allocating and freeing this much memory costs more than handling the message."""
 
 _RECORD_BYTES = 256
 """Larger than any record; the rest is padded with spaces."""
@@ -103,6 +102,7 @@ def receive(
 
 @cache
 def _receive_buffer() -> bytearray:
+    """Reused for each message: allocating and freeing this much memory costs more than handling the message."""
     return bytearray(LARGEST_MESSAGE_BYTES)
 
 
