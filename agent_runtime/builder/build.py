@@ -27,12 +27,12 @@ from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.gc.holds import Stack
 from pyswarm.agent_runtime.image.manifest import chain_ids, this_architecture
-from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.image.writer import Hold, image_name
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.common.exception_groups import first_error
+from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 

@@ -19,11 +19,11 @@ from pathlib import Path
 import msgspec
 
 from pyswarm.agent_runtime.builder.plan.eviction import Record
-from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
 from pyswarm.agent_runtime.kernel.syscalls import syncfs
 from pyswarm.agent_runtime.kernel.trees import remove_partial, tree_bytes
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.clock import Clock
+from pyswarm.common.keyed_locks import KeyedLocks
 
 ID_LENGTH = 25
 

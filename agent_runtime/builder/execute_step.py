@@ -14,9 +14,9 @@ from pyswarm.agent_runtime.builder.run_step import Runner, bind_digests, binds_o
 from pyswarm.agent_runtime.builder.session import StepProgress
 from pyswarm.agent_runtime.image.gc.holds import CachedStep, Stack
 from pyswarm.agent_runtime.image.manifest import chain_ids
-from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
 from pyswarm.agent_runtime.image.writer import Hold
 from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.common.keyed_locks import KeyedLocks
 
 _MAX_DESCRIPTION_LENGTH = 500
 

@@ -26,7 +26,6 @@ from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
 from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
-from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.agent_runtime.kernel.syscalls import openat2
@@ -35,6 +34,7 @@ from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.patterns import ignore_patterns
 from pyswarm.common.dockerfile.urls import file_name_of, is_web_address, repository_of, without_login
+from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.common.procfs import machine_identity
 from pyswarm.common.values.human import size
 from pyswarm.proto.errors import InvalidArgument, NotFound

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from contextlib import ExitStack, aclosing
 from dataclasses import dataclass
 from functools import partial
-from weakref import WeakValueDictionary
 
 from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, receive_blob
@@ -28,6 +27,7 @@ from pyswarm.agent_runtime.image.spool import Spool
 from pyswarm.agent_runtime.image.transfers import Transfer, TransferState
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.exception_groups import first_error
+from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.common.rules.pull_totals import PullTotals
 from pyswarm.common.values.image_reference import ImageReference
 from pyswarm.proto.errors import InvalidArgument
@@ -37,19 +37,6 @@ MAX_CONCURRENT_DOWNLOADS = 3
 CONFIG_BYTES_MAX = 4 * 1024 * 1024
 
 Progress = Callable[[pb.PullProgress], None]
-
-
-class KeyedLocks:
-    """One lock per key, which exists as long as it is held or awaited."""
-
-    def __init__(self) -> None:
-        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-
-    def __getitem__(self, key: str) -> asyncio.Lock:
-        lock = self._locks.get(key)
-        if lock is None:
-            lock = self._locks[key] = asyncio.Lock()
-        return lock
 
 
 @dataclass(frozen=True)
