@@ -30,7 +30,12 @@ def started_for(root: Path) -> list[int]:
 
 
 @pytest.fixture
-def settings(tmp_path: Path) -> Iterator[Settings]:
+def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Settings]:
+    """pyswarmd's children exit at once: outside a lab host, a runtime would create cgroups on this machine."""
+    (tmp_path / "sitecustomize.py").write_text(
+        "import os, sys\nif 'pyswarm.worker.node' not in sys.orig_argv:\n    os._exit(0)\n"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     yield Settings(NodePaths(tmp_path))
     for pid in started_for(tmp_path):
         os.kill(pid, signal.SIGTERM)
