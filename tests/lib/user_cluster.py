@@ -117,6 +117,15 @@ class UserCluster:
     def root_ca(self) -> RootCA:
         return require_cluster(self.snapshot).root_ca
 
+    def replace_leader(self) -> None:
+        """Hand leadership over. On a busy machine, the old leader can win the election that follows."""
+        old = self.leader
+        for _ in range(5):
+            self.do(old.hand_over())
+            if self.leader is not old:
+                return
+        raise AssertionError("the same manager was elected five times")
+
     def do(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the managers' loop."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(TIMEOUT_SECONDS)

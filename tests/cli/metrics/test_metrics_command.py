@@ -52,7 +52,7 @@ def test_scopes_failures_and_a_lost_quorum(pyswarm: Any):
         for name in ("fsync_seconds_count", "loop_lag_seconds_count", "memory_bytes"):
             assert [value > 0 for value in values(text, f"manager_{name}")] == [True, True]
 
-        cluster.do(leader.hand_over())
+        cluster.replace_leader()
         assert cluster.leader is follower
         text = pyswarm.ok("metrics")
         assert values(text, "service_task_failures_total") == [0, 0]

@@ -435,8 +435,7 @@ async def test_an_older_leader_must_be_upgraded(root: Channel, monkeypatch: pyte
 async def test_a_change_of_leader_leaves_open_streams_alone(worker: RelayWorker) -> None:
     leader = worker.cluster.leader
     async with leader.root_channel() as channel, opened(channel, "shop_db", exec=shell("cat", stdin=True)) as call:
-        worker.cluster.do(leader.hand_over())
-        assert worker.cluster.leader is not leader
+        worker.cluster.replace_leader()
         assert (await run(channel, "shop_db", "true")).exit_code == 0
         await call.send(data=b"still here")
         await call.send(close=True)
