@@ -12,6 +12,7 @@ from lib.lifecycle.terminal import MARKER, Actor, Outcome, Violation
 from lib.lifecycle.world import OPERATORS_OTHER_STACK, TARGET, World
 
 _SCRIPT = "cat /run/secrets/* | tee /data/marker; echo; exec sleep 1000000"
+_SERVICES = ("blog_app", "shop_admin", "tools_job")
 _STACK_LABEL = f"--label=com.docker.stack.namespace={OPERATORS_OTHER_STACK}"
 _ON_MANAGER = "--constraint=node.role==manager"
 _READER = f"{OPERATORS_OTHER_STACK}_reader"
@@ -36,7 +37,7 @@ def deploy_neighbours(world: World) -> None:
     for name, *options in (("shop_admin",), ("tools_job", _STACK_LABEL)):
         options += (f"--mount=source={name}_data,target=/data", "--secret=blog_key", "--stop-signal=SIGKILL")
         run("service", "create", "-d", f"--name={name}", _ON_MANAGER, *options, world.image, "sh", "-c", _SCRIPT)
-    for name in ("blog_app", "shop_admin", "tools_job"):
+    for name in _SERVICES:
         world.cluster.until(lambda name=name: MARKER in world.cluster.pyswarm("service", "logs", name), name, 90)
 
 
@@ -47,6 +48,9 @@ def back_up_neighbours(world: World) -> None:
 
 def read_marker(turn: Turn) -> Outcome:
     """The terminal checks what the operator is shown. The admin must see the marker, or the attempt proves nothing."""
+    cluster = turn.world.cluster
+    if turn.actor is Actor.ADMIN:  # after a reboot of the manager, the tasks wait for their restart delay
+        cluster.until(lambda: all(map(cluster.running, _SERVICES)), "the neighbours' tasks")
     for attempt in turn.random.sample(_ATTEMPTS, 5 if turn.actor is Actor.OPERATOR else 2):
         outcome = attempt(turn)
         if turn.actor is Actor.ADMIN and MARKER not in outcome.output:
