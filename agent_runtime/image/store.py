@@ -178,7 +178,7 @@ class ImageStore:
         platform: str,
     ) -> LocalImage:
         for_task = bool(ref.digest) and not with_recipes
-        async with self._adding_image(), self._pull_locks.holding([str(ref)]):
+        async with self._adding_image(), self._pull_locks[str(ref)]:
             digest = self._references.get(str(ref)) if ref.digest and not platform else None
             if digest is not None and not self._is_present(digest, with_recipes):
                 digest = None
