@@ -40,28 +40,35 @@ from pyswarm.common.rpc.tls import (
     server_credentials,
 )
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.manager.alerts.loop import drive_notifications, report_lost_leader
-from pyswarm.manager.alerts.sources import AlertSources
+from pyswarm.manager.api.audit.auditor import Auditor
+from pyswarm.manager.api.audit.interceptor import AuditInterceptor
+from pyswarm.manager.api.audit.log import AuditLogs
+from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import authorize_caller
 from pyswarm.manager.api.identity.ca import manager_addresses
 from pyswarm.manager.api.logs import LogBroker
-from pyswarm.manager.audit.auditor import Auditor
-from pyswarm.manager.audit.interceptor import AuditInterceptor
-from pyswarm.manager.audit.log import AuditLogs
-from pyswarm.manager.audit.recorder import Recorder
-from pyswarm.manager.ca.renewal import check_renewable
-from pyswarm.manager.ca.signer import Signer
-from pyswarm.manager.clock.cluster_clock import ClusterClock
-from pyswarm.manager.clock.monitor import ClockMonitor
+from pyswarm.manager.api.users.directory import StoredUsers
+from pyswarm.manager.api.users.rate_limit import CertifyRateLimiter
 from pyswarm.manager.config import ManagerConfig, join_host_port
-from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateFilter
-from pyswarm.manager.leader.cluster_backups import back_up_cluster
-from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
-from pyswarm.manager.leader.leadership import during_leadership, follow_addresses, lead, load_orchestration
-from pyswarm.manager.leader.offload import DecisionThread
-from pyswarm.manager.leader.root_rotation import drive_root_rotation
-from pyswarm.manager.leader.upgrade import raise_format
+from pyswarm.manager.core.ca.renewal import check_renewable
+from pyswarm.manager.core.ca.signer import Signer
+from pyswarm.manager.core.clock.cluster_clock import ClusterClock
+from pyswarm.manager.core.clock.monitor import ClockMonitor
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.dispatcher.serving.identity_guard import DuplicateFilter
+from pyswarm.manager.core.leader.dead_nodes import remove_dead_nodes
+from pyswarm.manager.core.leader.leadership import during_leadership, follow_addresses, lead, load_orchestration
+from pyswarm.manager.core.leader.offload import DecisionThread
+from pyswarm.manager.core.leader.root_rotation import drive_root_rotation
+from pyswarm.manager.core.leader.upgrade import raise_format
+from pyswarm.manager.features.alerts.loop import drive_notifications, report_lost_leader
+from pyswarm.manager.features.alerts.sources import AlertSources
+from pyswarm.manager.features.backups.loop import back_up_cluster
+from pyswarm.manager.features.metrics.counters import ManagerCounters
+from pyswarm.manager.features.reboots.loop import drive_reboots, health_reader
+from pyswarm.manager.features.routes.loop import drive_routes
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.loop import drive_volumes
 from pyswarm.manager.member.admission import Admission
 from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate
@@ -70,11 +77,8 @@ from pyswarm.manager.member.initial_objects import initial_objects_file, read_in
 from pyswarm.manager.member.leaders_ca import LeaderCAClient
 from pyswarm.manager.member.recover import undo_interrupted_replace
 from pyswarm.manager.member.root_trust import ManagerTrust
-from pyswarm.manager.metrics.counters import ManagerCounters
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
-from pyswarm.manager.reboots.loop import drive_reboots, health_reader
-from pyswarm.manager.routes.loop import drive_routes
 from pyswarm.manager.sealing.keys import Kek, KeyFile, create_key_file, has_key_file, open_key_file
 from pyswarm.manager.servicers import Servicers
 from pyswarm.manager.store.changes import Create
@@ -82,10 +86,6 @@ from pyswarm.manager.store.checkpoints import Checkpoint
 from pyswarm.manager.store.gc_tuning import collect_periodically
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.manager.users.directory import StoredUsers
-from pyswarm.manager.users.rate_limit import CertifyRateLimiter
-from pyswarm.manager.volumes.cluster.pools import PoolReports
-from pyswarm.manager.volumes.loop import drive_volumes
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import RESET_STATE_REMEDY, FailedPrecondition, PermissionDenied, SwarmError
 from pyswarm.proto.model.object_union import Object
@@ -94,7 +94,7 @@ from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
 
 if TYPE_CHECKING:
-    from pyswarm.manager.leader.autoscaler import Autoscaler
+    from pyswarm.manager.features.autoscaling.loop import Autoscaler
 
 log = get_logger(__name__)
 
@@ -498,7 +498,7 @@ class ManagerDaemon:
         """Run the autoscaler until cancelled. Its code is not imported until a service is autoscaled."""
         while not (snapshot := self._store.view).count("scale"):
             await self._store.wait_for_change(snapshot.version, ["scale"])
-        from pyswarm.manager.leader.autoscaler import Autoscaler
+        from pyswarm.manager.features.autoscaling.loop import Autoscaler
 
         self._autoscaler = Autoscaler(
             store=self._store, writer=writer, clock=self._clock, usage=dispatcher.usage, offload=offload

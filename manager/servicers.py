@@ -16,25 +16,25 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.forward import LeaderForwarder
 from pyswarm.common.rpc.lazy_service import lazy_service
 from pyswarm.common.rpc.server import AddServicer
-from pyswarm.manager.alerts.sources import AlertSources
+from pyswarm.manager.api.audit.auditor import Auditor
+from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.identity.ca import BootstrapServicer, CAServicer, CAStatusServicer, LocalCAServicer
 from pyswarm.manager.api.logs import LogBroker, LogBrokerServicer, LogsServicer
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
-from pyswarm.manager.audit.auditor import Auditor
-from pyswarm.manager.audit.recorder import Recorder
-from pyswarm.manager.ca.signer import Signer
+from pyswarm.manager.api.relay.servicer import RelayServicer
 from pyswarm.manager.config import ManagerConfig
-from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
-from pyswarm.manager.metrics.counters import ManagerCounters
+from pyswarm.manager.core.ca.signer import Signer
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.dispatcher.serving.servicer import DispatcherServicer
+from pyswarm.manager.features.alerts.sources import AlertSources
+from pyswarm.manager.features.metrics.counters import ManagerCounters
+from pyswarm.manager.features.reboots.loop import health_reader
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.raft.engine import RaftEngine
-from pyswarm.manager.reboots.loop import health_reader
-from pyswarm.manager.relay.servicer import RelayServicer
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.v1 import (
     alerts_pb2,
     audit_pb2,
@@ -62,7 +62,7 @@ from pyswarm.proto.v1 import (
 
 if TYPE_CHECKING:
     from pyswarm.manager.api.control.explain import AutoscaleStatusOf
-    from pyswarm.manager.metrics.servicer import MetricsServicer
+    from pyswarm.manager.features.metrics.servicer import MetricsServicer
 
 
 class Services(NamedTuple):
@@ -190,7 +190,7 @@ class Servicers:
 
     @cached_property
     def _metrics(self) -> "MetricsServicer":
-        from pyswarm.manager.metrics.servicer import MetricsServicer
+        from pyswarm.manager.features.metrics.servicer import MetricsServicer
 
         return MetricsServicer(
             self.counters,
@@ -226,7 +226,7 @@ class Servicers:
         return RaftMembershipServicer(consensus=self.engine, writer=self.writer, ping=self.ping)
 
     def _alerts(self) -> object:
-        from pyswarm.manager.api.alerts import AlertsServicer
+        from pyswarm.manager.features.alerts.servicer import AlertsServicer
 
         return AlertsServicer(self.alert_sources)
 
@@ -243,7 +243,7 @@ class Servicers:
         )
 
     def _backup_targets(self) -> object:
-        from pyswarm.manager.api.storage.backup_targets import BackupTargetsServicer
+        from pyswarm.manager.features.backups.targets_servicer import BackupTargetsServicer
 
         return BackupTargetsServicer(store=self.store, writer=self.writer, consensus=self.engine, clock=self.clock)
 
@@ -270,22 +270,22 @@ class Servicers:
         return NetworksServicer(store=self.store, writer=self.writer, consensus=self.engine, entropy=SYSTEM_ENTROPY)
 
     def _node_storage(self) -> object:
-        from pyswarm.manager.api.storage.node_storage import NodeStorageServicer
+        from pyswarm.manager.features.volumes.api.node_storage import NodeStorageServicer
 
         return NodeStorageServicer(self.store, self._relay.query_storage)
 
     def _notifications(self) -> object:
-        from pyswarm.manager.api.notifications import NotificationsServicer
+        from pyswarm.manager.features.alerts.notifications_servicer import NotificationsServicer
 
         return NotificationsServicer(store=self.store, writer=self.writer, consensus=self.engine, clock=self.clock)
 
     def _overview(self) -> object:
-        from pyswarm.manager.api.overview import OverviewServicer
+        from pyswarm.manager.api.overview.servicer import OverviewServicer
 
         return OverviewServicer(self.store, self.engine, self.clock)
 
     def _rolling_reboots(self) -> object:
-        from pyswarm.manager.api.reboots import RollingRebootsServicer
+        from pyswarm.manager.features.reboots.servicer import RollingRebootsServicer
 
         read_health = health_reader(self.engine, self.engine.report, self.pools, self.clock)
         return RollingRebootsServicer(consensus=self.engine, read_health=read_health, **self._common_args)
@@ -296,7 +296,7 @@ class Servicers:
         return RootRotationsServicer(consensus=self.engine, **self._issuer_args)
 
     def _routes(self) -> object:
-        from pyswarm.manager.api.routes import RoutesServicer
+        from pyswarm.manager.features.routes.servicer import RoutesServicer
 
         return RoutesServicer(
             store=self.store,
@@ -308,7 +308,7 @@ class Servicers:
         )
 
     def _stack_volumes(self) -> object:
-        from pyswarm.manager.api.storage.stack_volumes import StackVolumesServicer
+        from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
 
         return StackVolumesServicer(
             store=self.store,
@@ -319,12 +319,12 @@ class Servicers:
         )
 
     def _target_backups(self) -> object:
-        from pyswarm.manager.api.storage.target_backups import TargetBackupsServicer
+        from pyswarm.manager.features.backups.contents_servicer import TargetBackupsServicer
 
         return TargetBackupsServicer(consensus=self.engine, recorder=self.recorder, **self._common_args)
 
     def _usage(self) -> object:
-        from pyswarm.manager.usage.servicer import UsageServicer
+        from pyswarm.manager.features.usage.servicer import UsageServicer
 
         return UsageServicer(store=self.store, consensus=self.engine, clock=self.clock, dispatcher=self.dispatcher)
 
@@ -346,11 +346,11 @@ class Servicers:
         return UsersServicer(consensus=self.engine, **self._common_args)
 
     def _volume_reports(self) -> object:
-        from pyswarm.manager.volumes.reports import VolumeReportsServicer
+        from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
 
         return VolumeReportsServicer(store=self.store, writer=self.writer, clock=self.clock, pools=self.pools)
 
     def _volumes(self) -> object:
-        from pyswarm.manager.api.storage.volumes import VolumesServicer
+        from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
 
         return VolumesServicer(consensus=self.engine, pools=self.pools, **self._common_args)

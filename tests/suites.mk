@@ -37,10 +37,10 @@ test-migration-trixie:
 # HAProxy. That is downloaded before pytest starts, which hides mmdebstrap.
 .PHONY: test-haproxy
 test-haproxy: test-prerequisites
-	@$(PYTEST) -q tests/manager/routes/haproxy tests/manager/routes/certificates
+	@$(PYTEST) -q tests/manager/features/routes/haproxy tests/manager/features/routes/certificates
 	@deploy/install-prerequisites.sh mmdebstrap
 	@PYSWARM_TEST_HAPROXY=trixie PYTHONPATH=tests $(PY) -c "from lib.haproxy import haproxy_command; haproxy_command()"
-	@PYSWARM_TEST_HAPROXY=trixie $(PYTEST) -q tests/manager/routes/haproxy
+	@PYSWARM_TEST_HAPROXY=trixie $(PYTEST) -q tests/manager/features/routes/haproxy
 
 # The README's picture of the dashboard, from a lab: about two minutes, most of it waiting for usage history.
 .PHONY: screenshot

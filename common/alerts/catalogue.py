@@ -1,8 +1,8 @@
 """Every problem that pyswarm alerts on: its severity, how long it must last, its texts and its PromQL (pure).
 
-manager/alerts detects these problems, and `pyswarm metrics --rules` prints them for Prometheus. Every expression keeps
-the labels `job` and `instance`, so one Prometheus can watch several clusters. Commands name a node by its id, because a
-hostname is whatever that node reports, and may be ambiguous.
+manager/features/alerts detects these problems, and `pyswarm metrics --rules` prints them for Prometheus. Every
+expression keeps the labels `job` and `instance`, so one Prometheus can watch several clusters. Commands name a node by
+its id, because a hostname is whatever that node reports, and may be ambiguous.
 """
 
 import re

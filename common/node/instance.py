@@ -2,7 +2,7 @@
 
 The id, and the marker that the managers refused this machine as a clone, are stored in the run directory and last for
 one boot. The worker writes them; the manager daemon and the CLI read the marker. The leader's side is
-manager/dispatcher/duplicates.py.
+manager/core/dispatcher/duplicates.py.
 """
 
 import hashlib

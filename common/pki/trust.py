@@ -1,7 +1,7 @@
 """Trust bundles: which root signed a certificate, and what a process does next during a root rotation (pure).
 
 A bundle is the PEM text of the trusted roots: one, or the old and the new one in that order. trust_follower.py carries
-out the steps; the leader drives the phases (manager/ca/rotation.py).
+out the steps; the leader drives the phases (manager/core/ca/rotation.py).
 """
 
 from enum import Enum, auto

@@ -1,6 +1,6 @@
 """Decide whether a user may make a call, from the user's stored record and the method's rule (pure).
 
-This covers the method as a whole. What a call may read and write is decided in manager/access/.
+This covers the method as a whole. What a call may read and write is decided in manager/api/access/.
 """
 
 from typing import Final

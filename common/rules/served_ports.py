@@ -2,7 +2,7 @@
 
 An agent reports only what a task listens on. That is compared here with the targets of the service's routes and
 published TCP ports. A task without a report counts as serving. How long an update waits for a port, and when it fails,
-is in manager/orchestrator/updates/port_waits.py.
+is in manager/core/orchestrator/updates/port_waits.py.
 """
 
 from collections.abc import Collection, Iterable

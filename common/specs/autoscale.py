@@ -1,6 +1,6 @@
 """Parse, format and validate a service's autoscaling settings, for flags and stack files alike (pure).
 
-manager/orchestrator/autoscale.py decides on the count.
+manager/features/autoscaling/decision.py decides on the count.
 """
 
 import math

@@ -80,7 +80,7 @@ def parse_preference(text: str) -> str:
 
 
 def label_preferences(keys: Iterable[str]) -> tuple[str, ...]:
-    """Drop the preferences that name no label. SwarmKit's scheduler skips them (manager/scheduler/nodeset.go)."""
+    """Drop the preferences that name no label. SwarmKit's scheduler skips them (manager/core/scheduler/nodeset.go)."""
     return tuple(filter(_is_label_key, keys))
 
 

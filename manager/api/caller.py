@@ -1,4 +1,4 @@
-"""Connect the caller of the current RPC to the pure rules of manager/access."""
+"""Connect the caller of the current RPC to the pure rules of manager/api/access."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.rpc.identity import current_user, is_in_call
-from pyswarm.manager.access.checks import authorize
-from pyswarm.manager.access.rights import Rights, rights_of
-from pyswarm.manager.access.view import EventFilter, view_of
-from pyswarm.manager.routes.ownership import check_callers_changes
+from pyswarm.manager.api.access.checks import authorize
+from pyswarm.manager.api.access.rights import Rights, rights_of
+from pyswarm.manager.api.access.view import EventFilter, view_of
+from pyswarm.manager.features.routes.ownership import check_callers_changes
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit

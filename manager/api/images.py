@@ -6,8 +6,8 @@ from typing import Any
 from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.manager.api.caller import caller_rights, visible_part
-from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.operations import cluster_images as decide
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.operations import cluster_images as decide
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot

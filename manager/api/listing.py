@@ -17,7 +17,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 if TYPE_CHECKING:
-    from pyswarm.manager.operations.services import ReplicaCounts
+    from pyswarm.manager.core.operations.services import ReplicaCounts
 
 Redactor = Callable[[Any], Any]
 """Returns the part of an object that the caller is allowed to see."""
@@ -29,7 +29,7 @@ class ServiceListEncoder:
         self._networks = EncodingCache(pb.ListServicesResponse, "networks", types_pb2.Network)
 
     async def encode(self, snapshot: Snapshot, request: pb.ListServicesRequest, redact: Redactor) -> bytes:
-        from pyswarm.manager.operations.services import service_counts  # it imports most of the orchestrator
+        from pyswarm.manager.core.operations.services import service_counts  # it imports most of the orchestrator
 
         def with_counts() -> list[tuple[Service, "ReplicaCounts"]]:
             services = in_stack(find_services(snapshot, request.ids), request.stack)

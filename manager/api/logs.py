@@ -4,7 +4,7 @@ A client's subscription names tasks. The broker notifies each node that has some
 `ListenSubscriptions` stream), the node publishes, and the broker forwards the lines. It runs on the leader and persists
 nothing: when leadership is lost, streams end and clients subscribe again. A slow client applies backpressure only to
 the nodes that publish to it. The node's stream also carries the queries of `path_queries.py` and the invitations of
-`manager/relay`, because a second stream per node would double the leader's stream count.
+`manager/api/relay`, because a second stream per node would double the leader's stream count.
 """
 
 import asyncio
@@ -18,14 +18,14 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.identity import check_caller, current_caller
 from pyswarm.common.rules.container_choice import check_container_name
 from pyswarm.common.rules.log_deduplication import LogDeduplicator
-from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.generator_task import generator_task
 from pyswarm.manager.api.selection import find_tasks, one_service
+from pyswarm.manager.core.tasks.names import task_name
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Selector, Store
-from pyswarm.manager.tasks.names import task_name
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Task

@@ -1,7 +1,7 @@
 """The Needs service: check whether nodes have the host paths that services need.
 
-Runs on the leader and persists nothing. `manager/explain/host_paths.py` builds the queries and interprets the answers,
-and path_queries.py sends them.
+Runs on the leader and persists nothing. `manager/api/explain/host_paths.py` builds the queries and interprets the
+answers, and path_queries.py sends them.
 """
 
 import asyncio
@@ -11,15 +11,15 @@ from typing import Any
 from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.explain.host_paths import path_checks, warnings_of
+from pyswarm.manager.api.explain.older_agents import unchecked_port_warnings
+from pyswarm.manager.api.explain.privileges import NodePolicies
+from pyswarm.manager.api.explain.unsupported import unsupported_warnings
+from pyswarm.manager.api.explain.volume_warnings import volume_warnings
 from pyswarm.manager.api.path_queries import PathQueries
-from pyswarm.manager.explain.host_paths import path_checks, warnings_of
-from pyswarm.manager.explain.older_agents import unchecked_port_warnings
-from pyswarm.manager.explain.privileges import NodePolicies
-from pyswarm.manager.explain.unsupported import unsupported_warnings
-from pyswarm.manager.explain.volume_warnings import volume_warnings
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
-from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
@@ -38,15 +38,17 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         snapshot = await visible_part(self._store.view, rights)
         volume_texts = await asyncio.to_thread(volume_warnings, snapshot, specs)
         if snapshot.count("volume"):
-            from pyswarm.manager.volumes.cluster.space import limit_warnings  # most clusters never need it
+            from pyswarm.manager.features.volumes.cluster.space import limit_warnings  # most clusters never need it
 
             volume_texts += await asyncio.to_thread(limit_warnings, snapshot, specs, self._pools)
         # These warnings are also returned with `only_volumes`, which Docker's API always sets.
         unsupported = await asyncio.to_thread(unsupported_warnings, snapshot, specs)
         unsupported += await asyncio.to_thread(unchecked_port_warnings, snapshot, specs)
         if any(spec.endpoint_spec.routes for spec in specs):
-            from pyswarm.manager.routes.checks import certificate_version_warnings  # most clusters have no route
-            from pyswarm.manager.routes.protection import protection_warnings
+            from pyswarm.manager.features.routes.checks import (
+                certificate_version_warnings,  # most clusters have no route
+            )
+            from pyswarm.manager.features.routes.protection import protection_warnings
 
             unsupported += await asyncio.to_thread(protection_warnings, snapshot, specs)
             unsupported += certificate_version_warnings(snapshot, specs)

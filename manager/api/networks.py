@@ -15,16 +15,16 @@ from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.validation.network import RESERVED_NAMES, validate_network
 from pyswarm.common.validation.network_attachments import alias_problems
 from pyswarm.common.values.standalone_ids import is_standalone_id
-from pyswarm.manager.access.checks import check_request
-from pyswarm.manager.access.scope import stack_of
+from pyswarm.manager.api.access.checks import check_request
+from pyswarm.manager.api.access.scope import stack_of
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_networks, one_network
-from pyswarm.manager.dispatcher.networks.views import full_network_update
-from pyswarm.manager.operations.attachments import connect, connect_standalone, disconnect, disconnect_standalone
-from pyswarm.manager.operations.network_references import awaits_upgrade, check_networks_supported
-from pyswarm.manager.operations.network_removal import is_used, prune_networks, remove_network
-from pyswarm.manager.operations.networks import create_network
+from pyswarm.manager.core.dispatcher.networks.views import full_network_update
+from pyswarm.manager.core.operations.attachments import connect, connect_standalone, disconnect, disconnect_standalone
+from pyswarm.manager.core.operations.network_references import awaits_upgrade, check_networks_supported
+from pyswarm.manager.core.operations.network_removal import is_used, prune_networks, remove_network
+from pyswarm.manager.core.operations.networks import create_network
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot

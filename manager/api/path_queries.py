@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from pyswarm.common.entropy import Entropy
-from pyswarm.manager.explain.host_paths import NODES_QUERIED_MAX, Answers, PathCheck, paths_by_node
+from pyswarm.manager.api.explain.host_paths import NODES_QUERIED_MAX, Answers, PathCheck, paths_by_node
 from pyswarm.proto.v1 import needs_pb2 as pb
 
 ROUNDS = (3, 20, NODES_QUERIED_MAX)

@@ -15,7 +15,7 @@ from pyswarm.common.rules.reference_resolution import (
     task_candidate,
 )
 from pyswarm.common.values.base36 import ID_LENGTH
-from pyswarm.manager.allocator.network_usage import present_networks
+from pyswarm.manager.core.allocator.network_usage import present_networks
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.objects import Config, Network, Node, Secret, Service, Task

@@ -24,9 +24,9 @@ from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES, format_unlock_key
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.validation.specs import validate_cluster_spec
-from pyswarm.manager.ca.lifetimes import with_certificate_until
-from pyswarm.manager.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
-from pyswarm.manager.ca.tokens import make_join_tokens
+from pyswarm.manager.core.ca.lifetimes import with_certificate_until
+from pyswarm.manager.core.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
+from pyswarm.manager.core.ca.tokens import make_join_tokens
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.initial_objects import initial_objects_file, write_initial_objects
 from pyswarm.manager.sealing.keys import Kek, create_key_file

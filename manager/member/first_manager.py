@@ -8,9 +8,9 @@ from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.common.rpc.tls import Certificates
-from pyswarm.manager.ca.profile import node_profile
-from pyswarm.manager.ca.root import certificate_to_pem
-from pyswarm.manager.ca.signer import Signer
+from pyswarm.manager.core.ca.profile import node_profile
+from pyswarm.manager.core.ca.root import certificate_to_pem
+from pyswarm.manager.core.ca.signer import Signer
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths

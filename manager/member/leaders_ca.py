@@ -1,7 +1,7 @@
 """Renew this manager's certificate through the leader, which may be this manager.
 
 A leader whose certificate has expired is unreachable, even through its own ports. It renews its own certificate first;
-the other managers and nodes can then renew theirs (manager/ca/renewal.py). Each renewal is confirmed by a quorum.
+the other managers and nodes can then renew theirs (manager/core/ca/renewal.py). Each renewal is confirmed by a quorum.
 """
 
 from collections.abc import Awaitable, Callable

@@ -18,11 +18,11 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.manager.audit.log import AuditLogs
+from pyswarm.manager.api.audit.log import AuditLogs
 from pyswarm.manager.config import join_host_port
+from pyswarm.manager.core.operations.nodes import keep_only_manager
 from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
-from pyswarm.manager.operations.nodes import keep_only_manager
 from pyswarm.manager.raft.disk.recovery import replay_state, write_initial_state
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import open_sealer

@@ -23,21 +23,21 @@ from pyswarm.common.pki.external_ca import validate_external_cas
 from pyswarm.common.pki.identity import expiry_of
 from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.manager.ca.lifetimes import with_certificate_until
 from pyswarm.manager.config import join_host_port
+from pyswarm.manager.core.ca.lifetimes import with_certificate_until
+from pyswarm.manager.features.backups.targets import pause_targets
+from pyswarm.manager.features.volumes.recovery import end_after_cluster_restore
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.recover import REVISION_BUMP, make_only_manager, replace_state, write_entry
 from pyswarm.manager.member.restored_automation import automation_in_use, pause_automation
 from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
-from pyswarm.manager.operations.backup_targets import pause_targets
 from pyswarm.manager.raft.disk.recovery import write_initial_state
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, create_key_file
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot_codec import SnapshotDamaged
 from pyswarm.manager.store.store import Store
-from pyswarm.manager.volumes.recovery import end_after_cluster_restore
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import Cluster, Node, NodeStatus
 from pyswarm.proto.model.spec import NodeSpec

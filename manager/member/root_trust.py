@@ -14,8 +14,8 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.pki.trust import is_trusted
 from pyswarm.common.pki.trust_follower import SYNC_SECONDS, CertificateHolder, TrustFollower
 from pyswarm.common.rpc.forward import LeaderForwarder
-from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.dispatcher.trust_reports import is_report_due
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.dispatcher.trust_reports import is_report_due
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store

@@ -36,7 +36,7 @@ MAX_OUTCOMES: Final = 4096
 
 
 class AuditPayload(Struct, frozen=True, array_like=True, gc=False):
-    """An entry's audit records. The store only counts them; manager/audit/ defines `data`."""
+    """An entry's audit records. The store only counts them; manager/api/audit/ defines `data`."""
 
     count: int
     data: bytes

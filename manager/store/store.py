@@ -53,7 +53,7 @@ CHANGES_PER_COLLECTION: Final = 250
 
 
 class AuditSink(Protocol):
-    """Receives the audit records of applied entries (manager/audit/log.py). Neither method raises."""
+    """Receives the audit records of applied entries (manager/api/audit/log.py). Neither method raises."""
 
     def append(self, payload: AuditPayload, *, first_number: int, index: int) -> None:
         """Queue the records without blocking."""

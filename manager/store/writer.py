@@ -71,7 +71,7 @@ def _allow_all(_snapshot: Snapshot, _changes: Sequence[Change]) -> None:
 
 
 class WriteAuditor(Protocol):
-    """Describes writes for the audit log (manager/audit/auditor.py). Called in the context of the write's caller."""
+    """Describes writes for the audit log (manager/api/audit/auditor.py). Called in the writing caller's context."""
 
     def describe(self, snapshot: Snapshot, writes: Sequence[Sequence[Change]]) -> AuditPayload | None:
         """Return one record for each of the writes that share an entry; None if they are not audited."""

@@ -18,7 +18,7 @@ OPERATOR: Final = "operator"
 """An operator may set any value. The fields of a record inside it have their own declarations."""
 
 BY_VALUE: Final = "by-value"
-"""Some values need an admin. The field has a rule in manager/access/elevation.py."""
+"""Some values need an admin. The field has a rule in manager/api/access/elevation.py."""
 
 
 class AdminOnly(NamedTuple):

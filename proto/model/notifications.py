@@ -48,7 +48,7 @@ class Incident(Struct, frozen=True, omit_defaults=True, gc=False, tag="incident"
     """An alert that has fired, stored until every destination has had its resolution. Its id is the alert's key.
 
     The text is that of the time when it fired. `ended_at` is 0 while it fires. An incident with an `alert_count` stands
-    for that many alerts of its rule, for which the store has no room (manager/alerts/incidents.py).
+    for that many alerts of its rule, for which the store has no room (manager/features/alerts/incidents.py).
     """
 
     id: str

@@ -33,7 +33,7 @@ class NodeState(IntEnum):
 
 
 class RotationPhase(IntEnum):
-    """The phases of a root rotation (manager/ca/rotation.py)."""
+    """The phases of a root rotation (manager/core/ca/rotation.py)."""
 
     UNSET = 0
     TRUST = 1

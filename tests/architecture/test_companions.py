@@ -22,19 +22,19 @@ ALLOWED = {
         engine/docker_json/merge_update.py common/specs/newer_fields.py""",
     "the one image that a list shows": """
         cli/dashboard/pages/services.py cli/records.py cli/view/services/service_rows.py manager/api/public.py
-        manager/explain/events.py""",
+        manager/api/explain/events.py""",
     "host name, domain, drain delay and grace period, which are the whole task's": """
-        cli/commands/task_waits.py common/rules/agent_features.py manager/dispatcher/networks/task_names.py
-        manager/orchestrator/updates/connection_draining.py manager/orchestrator/reconcile.py""",
+        cli/commands/task_waits.py common/rules/agent_features.py manager/core/dispatcher/networks/task_names.py
+        manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
     "Engine nodes, which run no companions": "common/rules/engine_features.py",
     "keys that earlier releases ignored in the main container": """
-        cli/commands/stacks/request.py manager/api/needs.py manager/explain/privileges.py""",
+        cli/commands/stacks/request.py manager/api/needs.py manager/api/explain/privileges.py""",
     "fast paths that first test for companions": """
-        common/specs/privileges.py manager/dispatcher/assignments.py manager/scheduler/least_loaded.py""",
+        common/specs/privileges.py manager/core/dispatcher/assignments.py manager/core/scheduler/least_loaded.py""",
     "modules that go through the companions themselves": """
         cli/view/services/service_pretty.py common/clients/image_pinning.py common/docker_api/cluster/template_json.py
         common/specs/differences.py common/specs/gpu_reservations.py
-        manager/orchestrator/updates/in_place.py""",
+        manager/core/orchestrator/updates/in_place.py""",
 }
 
 

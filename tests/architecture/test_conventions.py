@@ -105,9 +105,9 @@ def test_every_queue_has_a_bound() -> None:
 
 LOOSE_TASKS = Counter(
     {
-        "manager/dispatcher/serving/servicer.py": 1,  # a session that opens while its node waits in line
+        "manager/core/dispatcher/serving/servicer.py": 1,  # a session that opens while its node waits in line
         "manager/api/generator_task.py": 1,  # an async generator's: a TaskGroup must not be left open across a yield
-        "manager/dispatcher/serving/session.py": 1,  # as in generator_task.py
+        "manager/core/dispatcher/serving/session.py": 1,  # as in generator_task.py
         "manager/daemon.py": 1,  # the leader's work, which must be cancelled alone when leadership is lost
         "manager/main.py": 2,  # the root of all tasks, and the wait for a signal
         "worker/main.py": 2,  # the root of all tasks, and the waits for signals

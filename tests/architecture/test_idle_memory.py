@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from pyswarm.manager.ca.root import new_key, self_signed_root
+from pyswarm.manager.core.ca.root import new_key, self_signed_root
 
 _FOR_OTHERS = {"yaml", "difflib", "zoneinfo", "pyswarm.cli", "pyswarm.engine", "pyswarm.cli.compose"}
 _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
@@ -16,21 +16,21 @@ _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
 _NOT_FOR_A_MANAGER_WITH_SERVICES = {
     "csv",
     "pyswarm.common.validation.specs",
-    "pyswarm.manager.access.elevation",
-    "pyswarm.manager.access.writes",
+    "pyswarm.manager.api.access.elevation",
+    "pyswarm.manager.api.access.writes",
     "pyswarm.manager.api.identity.users",
-    "pyswarm.manager.api.routes",
-    "pyswarm.manager.api.storage",
-    "pyswarm.manager.audit.query",
-    "pyswarm.manager.explain",
-    "pyswarm.manager.operations.stacks",
-    "pyswarm.manager.orchestrator.autoscale",
+    "pyswarm.manager.features.routes.servicer",
+    "pyswarm.manager.features.volumes.api",
+    "pyswarm.manager.api.audit.query",
+    "pyswarm.manager.api.explain",
+    "pyswarm.manager.core.operations.stacks",
+    "pyswarm.manager.features.autoscaling.decision",
     "pyswarm.proto.v1.control_pb2_grpc",
 }
 _NOT_FOR_THE_MANAGER = _NOT_FOR_A_MANAGER_WITH_SERVICES | {
-    "pyswarm.manager.operations.services",
-    "pyswarm.manager.orchestrator.reconcile",
-    "pyswarm.manager.scheduler.filters",
+    "pyswarm.manager.core.operations.services",
+    "pyswarm.manager.core.orchestrator.reconcile",
+    "pyswarm.manager.core.scheduler.filters",
 }
 _NOT_FOR_THE_RUNTIME = {
     "aiohttp",
@@ -117,9 +117,9 @@ def test_a_runtime_with_containers_imports_no_feature_that_they_do_not_use():
 
 @pytest.mark.long
 def test_a_manager_with_services_imports_no_feature_that_they_do_not_use():
-    command = [sys.executable, "-c", LOADED, "manager.main", "manager.daemon", "manager.leader.loop"]
+    command = [sys.executable, "-c", LOADED, "manager.main", "manager.daemon", "manager.core.leader.loop"]
     loaded = set(subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()[-1].split())
-    assert "pyswarm.manager.orchestrator.reconcile" in loaded
+    assert "pyswarm.manager.core.orchestrator.reconcile" in loaded
     assert loaded & _NOT_FOR_A_MANAGER_WITH_SERVICES == set()
 
 

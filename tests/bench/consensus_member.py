@@ -27,11 +27,11 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
 from pyswarm.common.rpc.tls import channel_credentials, raft_ssl_contexts, server_credentials
+from pyswarm.manager.api.audit.auditor import Auditor
+from pyswarm.manager.api.audit.interceptor import AuditInterceptor
+from pyswarm.manager.api.audit.log import AuditLogs
+from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.audit.auditor import Auditor
-from pyswarm.manager.audit.interceptor import AuditInterceptor
-from pyswarm.manager.audit.log import AuditLogs
-from pyswarm.manager.audit.recorder import Recorder
 from pyswarm.manager.main import run
 from pyswarm.manager.raft.disk.throttle import Throttle
 from pyswarm.manager.raft.engine import RaftEngine

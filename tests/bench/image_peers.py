@@ -28,7 +28,7 @@ from lib.images.peer_nodes import assigned, layer_node
 from lib.pki.certificates import CertificateMaker
 
 from pyswarm.common.timeouts import repair_timeouts
-from pyswarm.manager.dispatcher.image_sources import SourceTree
+from pyswarm.manager.core.dispatcher.image_sources import SourceTree
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import LAYERS_PORT, NodePaths
 from pyswarm.proto.v1 import layers_pb2 as pb

@@ -35,7 +35,7 @@ from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.dispatcher.serving.network_watch import FULL_STATE_CACHE_SECONDS
+from pyswarm.manager.core.dispatcher.serving.network_watch import FULL_STATE_CACHE_SECONDS
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.proto.model.object_union import Object

@@ -1,4 +1,4 @@
-"""Benchmark the scheduler with the shapes of SwarmKit's benchmark (manager/scheduler/scheduler_test.go).
+"""Benchmark the scheduler with the shapes of SwarmKit's benchmark (manager/core/scheduler/scheduler_test.go).
 
 There are N ready nodes and T services of one pending task each. The time runs from the first decision until a store
 watcher has seen the last task assigned: deciding, encoding, the store's checks and indexes, and notifying the watcher.
@@ -35,7 +35,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
+from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.store.changes import Change, Create
 from pyswarm.manager.store.formats import FORMAT

@@ -31,11 +31,11 @@ from lib.scale.usage import sample_of
 
 from pyswarm.common.heartbeat_timing import period_seconds
 from pyswarm.common.usage_rows import sample_period_seconds
-from pyswarm.manager.access.rights import UNRESTRICTED
+from pyswarm.manager.api.access.rights import UNRESTRICTED
+from pyswarm.manager.features.usage.collector import UsageCollector, run_sliced
+from pyswarm.manager.features.usage.history import STEP_SECONDS
+from pyswarm.manager.features.usage.query import UsageQuery
 from pyswarm.manager.store.gc_tuning import set_up_collector
-from pyswarm.manager.usage.collector import UsageCollector, run_sliced
-from pyswarm.manager.usage.history import STEP_SECONDS
-from pyswarm.manager.usage.query import UsageQuery
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import ClusterSpec

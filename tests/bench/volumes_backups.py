@@ -27,7 +27,7 @@ from volumes_lab import (
 
 from pyswarm.common.restic.repository import repository_password
 from pyswarm.deploy.lab.machine import LabHost
-from pyswarm.manager.operations.backup_targets import VOLUME_DELAY_SECONDS
+from pyswarm.manager.features.backups.targets import VOLUME_DELAY_SECONDS
 
 _PEER_PASSWORD = "benchmark"
 _CLUSTER_BACKUP_SECONDS = VOLUME_DELAY_SECONDS + 4

@@ -13,8 +13,8 @@ from pyswarm.common.rules.engine_features import engine_features
 from pyswarm.common.validation.specs import service_problems
 from pyswarm.engine.docker_json.docker_form import docker_spec
 from pyswarm.engine.docker_json.merge_update import merge_service_update
-from pyswarm.manager.access.elevation import elevations
-from pyswarm.manager.operations.stacks import DeployOptions, apply_stack
+from pyswarm.manager.api.access.elevation import elevations
+from pyswarm.manager.core.operations.stacks import DeployOptions, apply_stack
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument

@@ -12,7 +12,7 @@ from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.caller import authorize_caller
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
-from pyswarm.manager.ownership.volume_owners import record_owners
+from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

@@ -16,22 +16,22 @@ from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.alerts.catalogue import is_due
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.pem_files import certificate_to_pem
-from pyswarm.manager.access.rights import UNRESTRICTED
-from pyswarm.manager.alerts.detection import detect_problems
-from pyswarm.manager.alerts.sources import AlertSources
-from pyswarm.manager.api.routes import RoutesServicer
-from pyswarm.manager.api.storage.volumes import list_volumes
-from pyswarm.manager.ca.root import new_key, self_signed_root
-from pyswarm.manager.metrics.figures import fill_cluster_metrics
-from pyswarm.manager.metrics.outcomes import Outcomes
-from pyswarm.manager.metrics.servicer import ca_metrics
-from pyswarm.manager.routes.ownership import proxy_service
-from pyswarm.manager.routes.proxy_plan import plan_proxy
+from pyswarm.manager.api.access.rights import UNRESTRICTED
+from pyswarm.manager.core.ca.root import new_key, self_signed_root
+from pyswarm.manager.features.alerts.detection import detect_problems
+from pyswarm.manager.features.alerts.sources import AlertSources
+from pyswarm.manager.features.metrics.figures import fill_cluster_metrics
+from pyswarm.manager.features.metrics.outcomes import Outcomes
+from pyswarm.manager.features.metrics.servicer import ca_metrics
+from pyswarm.manager.features.routes.ownership import proxy_service
+from pyswarm.manager.features.routes.proxy_plan import plan_proxy
+from pyswarm.manager.features.routes.servicer import RoutesServicer
+from pyswarm.manager.features.usage.summary import NodeSummary
+from pyswarm.manager.features.volumes.api.volumes import list_volumes
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.usage.summary import NodeSummary
-from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.object_union import Object

@@ -12,15 +12,15 @@ from lib.builders import a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.autoscale import (
+from pyswarm.manager.core.orchestrator.replica_count import desired_replicas
+from pyswarm.manager.features.autoscaling.decision import (
     MEAN_SECONDS,
     PERIOD_SECONDS,
     AutoscaleState,
     AutoscaleStatus,
     decide_scale,
 )
-from pyswarm.manager.orchestrator.replica_count import desired_replicas
-from pyswarm.manager.usage.port import MeanUsage
+from pyswarm.manager.features.usage.port import MeanUsage
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import Autoscale
 from pyswarm.proto.model.states import TaskState

@@ -6,13 +6,18 @@ from lib.volume_world import VolumeWorld
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, TASK_FEATURES, VOLUME_JOBS
-from pyswarm.manager.explain.explanation import explain_service
+from pyswarm.manager.api.explain.explanation import explain_service
+from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
+from pyswarm.manager.features.volumes.cluster.state import (
+    cluster_of,
+    find_cluster_volume,
+    with_cluster,
+    with_next_epoch,
+)
+from pyswarm.manager.features.volumes.provisioning import plan_provisioning
+from pyswarm.manager.features.volumes.sets import relocated, tasks_using
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.kinds import YES
-from pyswarm.manager.volumes.automatic_moves import plan_automatic_moves
-from pyswarm.manager.volumes.cluster.state import cluster_of, find_cluster_volume, with_cluster, with_next_epoch
-from pyswarm.manager.volumes.provisioning import plan_provisioning
-from pyswarm.manager.volumes.sets import relocated, tasks_using
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType

@@ -1,4 +1,4 @@
-"""A valid service spec for each setting that needs an admin. tests/manager/access checks that none is missing."""
+"""A valid service spec for each setting that needs an admin. tests/manager/api/access checks that none is missing."""
 
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -28,11 +28,16 @@ from lib.timeouts import TIMEOUT_SECONDS
 from lib.vm_image import Recipe, unpacked
 
 from pyswarm.deploy.lab import images
-from pyswarm.manager.routes.haproxy import config, statistics
-from pyswarm.manager.routes.haproxy.container import container_spec
-from pyswarm.manager.routes.haproxy.files import FILES_DIRECTORY, PLACEHOLDER_FILE, RUN_DIRECTORY, certificate_files
-from pyswarm.manager.routes.haproxy.maps import Backend
-from pyswarm.manager.routes.htpasswd import PasswordFile
+from pyswarm.manager.features.routes.haproxy import config, statistics
+from pyswarm.manager.features.routes.haproxy.container import container_spec
+from pyswarm.manager.features.routes.haproxy.files import (
+    FILES_DIRECTORY,
+    PLACEHOLDER_FILE,
+    RUN_DIRECTORY,
+    certificate_files,
+)
+from pyswarm.manager.features.routes.haproxy.maps import Backend
+from pyswarm.manager.features.routes.htpasswd import PasswordFile
 from pyswarm.proto.model.objects import Secret
 from pyswarm.proto.model.routes import ProxySpec
 from pyswarm.proto.model.spec import SecretSpec

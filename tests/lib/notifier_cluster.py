@@ -10,9 +10,9 @@ from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
-from pyswarm.manager.alerts.delivery import DeliveryResult, Message
-from pyswarm.manager.alerts.notifier import Notifier
-from pyswarm.manager.alerts.silences import set_silence
+from pyswarm.manager.features.alerts.delivery import DeliveryResult, Message
+from pyswarm.manager.features.alerts.notifier import Notifier
+from pyswarm.manager.features.alerts.silences import set_silence
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

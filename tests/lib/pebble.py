@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes
 from lib.ports import free_port
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.manager.ca.root import certificate_time, certificate_to_pem, key_to_pem, new_key
+from pyswarm.manager.core.ca.root import certificate_time, certificate_to_pem, key_to_pem, new_key
 
 # A process, so that it can run in the servers' network namespace. It waits for the server to listen.
 _REQUEST = """

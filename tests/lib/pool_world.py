@@ -15,28 +15,28 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, VOLUME_JOBS
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
-from pyswarm.manager.dispatcher.volume_jobs import nodes_with_changed_jobs
-from pyswarm.manager.explain.events import cluster_events
-from pyswarm.manager.operations.nodes import remove_node
-from pyswarm.manager.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.api.explain.events import cluster_events
+from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
+from pyswarm.manager.core.operations.nodes import remove_node
+from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
+from pyswarm.manager.features.volumes.cluster.housekeeping import maintain_volume
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.reconcile import apply_report
+from pyswarm.manager.features.volumes.cluster.requests import one_cluster_volume
+from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
+from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
+from pyswarm.manager.features.volumes.cluster.state import cluster_of
+from pyswarm.manager.features.volumes.cluster.status import cluster_status
+from pyswarm.manager.features.volumes.jobs import jobs_on
+from pyswarm.manager.features.volumes.lookup import one_volume
+from pyswarm.manager.features.volumes.provisioning import plan_provisioning
+from pyswarm.manager.features.volumes.recovery import end_after_cluster_restore
+from pyswarm.manager.features.volumes.results import apply_result
+from pyswarm.manager.features.volumes.schedule import plan_schedule
+from pyswarm.manager.features.volumes.transitions import advance, clean_up_volume, unfinished_operations
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.volumes.automatic_moves import plan_automatic_moves
-from pyswarm.manager.volumes.cluster.housekeeping import maintain_volume
-from pyswarm.manager.volumes.cluster.pools import PoolReports
-from pyswarm.manager.volumes.cluster.reconcile import apply_report
-from pyswarm.manager.volumes.cluster.requests import one_cluster_volume
-from pyswarm.manager.volumes.cluster.snapshots import plan_snapshots
-from pyswarm.manager.volumes.cluster.standbys import plan_standbys
-from pyswarm.manager.volumes.cluster.state import cluster_of
-from pyswarm.manager.volumes.cluster.status import cluster_status
-from pyswarm.manager.volumes.jobs import jobs_on
-from pyswarm.manager.volumes.lookup import one_volume
-from pyswarm.manager.volumes.provisioning import plan_provisioning
-from pyswarm.manager.volumes.recovery import end_after_cluster_restore
-from pyswarm.manager.volumes.results import apply_result
-from pyswarm.manager.volumes.schedule import plan_schedule
-from pyswarm.manager.volumes.transitions import advance, clean_up_volume, unfinished_operations
 from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, ManagedVolume, VolumeOperation

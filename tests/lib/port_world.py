@@ -6,7 +6,7 @@ from lib.route_api import proxy_node
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.reports import Report, fold
+from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.proto.model.objects import Listeners, Task, TaskStatus
 from pyswarm.proto.model.states import TaskState

@@ -12,9 +12,9 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rules.agent_features import TASK_FEATURES
 from pyswarm.common.values.routes import parse_short_route
 from pyswarm.manager.api.logs import LogBroker
-from pyswarm.manager.api.routes import RoutesServicer
-from pyswarm.manager.routes.certificates.keys import sign_locally, with_new_keys
-from pyswarm.manager.routes.loop import reconcile_proxy
+from pyswarm.manager.features.routes.certificates.keys import sign_locally, with_new_keys
+from pyswarm.manager.features.routes.loop import reconcile_proxy
+from pyswarm.manager.features.routes.servicer import RoutesServicer
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.objects import Node, Task

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.api.overview import OverviewServicer
+from pyswarm.manager.api.overview.servicer import OverviewServicer
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

@@ -12,15 +12,15 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
-from pyswarm.manager.explain.volume_warnings import volume_warnings
-from pyswarm.manager.leader.dirty import DirtySet
-from pyswarm.manager.leader.pending_tasks import PendingTasks
-from pyswarm.manager.operations.nodes import remove_node
-from pyswarm.manager.operations.services import remove_service
-from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.api.explain.volume_warnings import volume_warnings
+from pyswarm.manager.core.leader.dirty import DirtySet
+from pyswarm.manager.core.leader.pending_tasks import PendingTasks
+from pyswarm.manager.core.operations.nodes import remove_node
+from pyswarm.manager.core.operations.services import remove_service
+from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.features.volumes import sets
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.watch import Commit
-from pyswarm.manager.volumes import sets
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.objects import Task, VolumeHome
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, UpdateConfig, VolumeSpec

@@ -15,13 +15,13 @@ from typing import Any
 from lib.builders import FakeClock, a_cluster, a_node, with_overlay
 from msgspec.structs import replace
 
-from pyswarm.manager.operations import services
-from pyswarm.manager.operations.network_removal import plan_cleanup
-from pyswarm.manager.operations.networks import create_network
-from pyswarm.manager.orchestrator.reaper import reap
-from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.manager.orchestrator.steady_state import is_steady
-from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.core.operations import services
+from pyswarm.manager.core.operations.network_removal import plan_cleanup
+from pyswarm.manager.core.operations.networks import create_network
+from pyswarm.manager.core.orchestrator.reaper import reap
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.orchestrator.steady_state import is_steady
+from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot

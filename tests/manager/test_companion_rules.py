@@ -12,20 +12,20 @@ from pyswarm.common.specs.autoscale import autoscale_problems, replica_resources
 from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.gpu_reservations import task_problems, units_by_container, with_gpus_reserved
 from pyswarm.common.values.logins import password_login
-from pyswarm.manager.access.rights import rights_of
-from pyswarm.manager.access.view import view_of
-from pyswarm.manager.audit.operations import describe_write
-from pyswarm.manager.dispatcher.assignments import assignments_of
-from pyswarm.manager.dispatcher.image_needs import image_needs
-from pyswarm.manager.explain.host_paths import required_paths
-from pyswarm.manager.explain.privileges import NodePolicies
-from pyswarm.manager.explain.volume_warnings import volume_warnings
-from pyswarm.manager.operations.cluster_images import remove_images
-from pyswarm.manager.operations.registry_logins import with_service_logins
-from pyswarm.manager.operations.secret_rotation import prune_payloads
-from pyswarm.manager.orchestrator.updates.pending_revision import differs_only_in_placement
-from pyswarm.manager.relay.authorizer import _describe
-from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.api.access.rights import rights_of
+from pyswarm.manager.api.access.view import view_of
+from pyswarm.manager.api.audit.operations import describe_write
+from pyswarm.manager.api.explain.host_paths import required_paths
+from pyswarm.manager.api.explain.privileges import NodePolicies
+from pyswarm.manager.api.explain.volume_warnings import volume_warnings
+from pyswarm.manager.api.relay.authorizer import _describe
+from pyswarm.manager.core.dispatcher.assignments import assignments_of
+from pyswarm.manager.core.dispatcher.image_needs import image_needs
+from pyswarm.manager.core.operations.cluster_images import remove_images
+from pyswarm.manager.core.operations.registry_logins import with_service_logins
+from pyswarm.manager.core.operations.secret_rotation import prune_payloads
+from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
+from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot

@@ -13,7 +13,7 @@ from lib.complexity.growth import GROWTH_MAX, growth
 from lib.shapes import ALL, Shape
 
 from pyswarm import manager
-from pyswarm.manager.dispatcher.liveness import Liveness
+from pyswarm.manager.core.dispatcher.liveness import Liveness
 
 DECIDING = ("access", "allocator", "dispatcher", "explain", "orchestrator", "scheduler", "tasks")
 """Where deciders are: pure, each reads a `Snapshot`. (`Liveness` has a table of its own.)"""

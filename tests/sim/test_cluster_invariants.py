@@ -10,7 +10,7 @@ from lib.cluster_sim.invariants import InvariantBroken, InvariantChecker
 from lib.node_conditions import with_conditions
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.assignments import AssignedTask
+from pyswarm.manager.core.dispatcher.assignments import AssignedTask
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit

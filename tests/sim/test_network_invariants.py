@@ -11,7 +11,7 @@ from lib.cluster_sim.network_invariants import NetworkChecker
 from lib.network.expected_views import a_peer_node, a_service_on, an_overlay, expected_views
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.assignments import AssignedTask
+from pyswarm.manager.core.dispatcher.assignments import AssignedTask
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit

@@ -4,8 +4,8 @@ import pytest
 from lib.cluster_sim import overload
 from lib.cluster_sim.simulation import Broken, simulate
 
-from pyswarm.manager.dispatcher import eviction
-from pyswarm.manager.dispatcher.serving import node_watch
+from pyswarm.manager.core.dispatcher import eviction
+from pyswarm.manager.core.dispatcher.serving import node_watch
 
 SEEDS = range(9, 100, 10)
 

@@ -1,6 +1,7 @@
 """Answer the leader's queries about this node's volumes and disk usage. The relay carries them, and sets the deadline.
 
-The leader decides what the caller may see and remove: node_storage.py and stack_volumes.py in manager/api/storage.
+The leader decides what the caller may see and remove: node_storage.py and stack_volumes.py in
+manager/features/volumes/api.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,4 +1,4 @@
 """The contents of secrets and configs, in this node's memory and as files on a tmpfs for its tasks.
 
-manager/dispatcher decides which task needs which, and agent_runtime mounts them into containers.
+manager/core/dispatcher decides which task needs which, and agent_runtime mounts them into containers.
 """

@@ -75,7 +75,7 @@ def within_scope(project: Project, user: UserSpec | None, in_use: NamesInUse) ->
 
 
 def _is_in_scope(name: str, user: UserSpec) -> bool:
-    """The managers decide (manager/access/scope.py); this only predicts their answer."""
+    """The managers decide (manager/api/access/scope.py); this only predicts their answer."""
     return any(
         name.startswith(stack[:-1]) and "_" in name[len(stack) - 1 :]
         if stack.endswith("*")

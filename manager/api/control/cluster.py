@@ -9,8 +9,8 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
 from pyswarm.manager.api.caller import caller_rights
-from pyswarm.manager.ca.tokens import rotate_join_token
-from pyswarm.manager.operations.cluster import update_cluster
+from pyswarm.manager.core.ca.tokens import rotate_join_token
+from pyswarm.manager.core.operations.cluster import update_cluster
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -53,7 +53,7 @@ class ClusterMethods:
         def update(snapshot: Snapshot) -> Plan:
             cluster = require_cluster(snapshot)
             if request.floating_address:
-                from pyswarm.manager.operations.floating_address import check_floating_address
+                from pyswarm.manager.core.operations.floating_address import check_floating_address
 
                 check_floating_address(snapshot, request.floating_address)
             if request.HasField("floating_address"):

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
-from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, commit_filter
-from pyswarm.manager.explain.events import KINDS, user_events
+from pyswarm.manager.api.explain.events import KINDS, user_events
 from pyswarm.manager.store.store import Commit, Store, Subscription
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.errors import InvalidArgument, VersionTooOld

@@ -4,17 +4,17 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from pyswarm.manager.access.rights import UNRESTRICTED, Rights
-from pyswarm.manager.access.view import view_of
-from pyswarm.manager.api.selection import nodes_named, one_node, one_service, resolve_task
-from pyswarm.manager.explain.explanation import (
+from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
+from pyswarm.manager.api.access.view import view_of
+from pyswarm.manager.api.explain.explanation import (
     Explanation,
     explain_node,
     explain_service,
     explain_task,
 )
-from pyswarm.manager.explain.history import Commits
-from pyswarm.manager.orchestrator.autoscale import AutoscaleStatus
+from pyswarm.manager.api.explain.history import Commits
+from pyswarm.manager.api.selection import nodes_named, one_node, one_service, resolve_task
+from pyswarm.manager.features.autoscaling.decision import AutoscaleStatus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -44,7 +44,7 @@ def explain(
     with rights.masking_errors():
         explanation = _explain(snapshot, name, commits, rights, autoscale_status)
     if (service := snapshot.service(explanation.id)) is not None and service.spec.endpoint_spec.routes:
-        from pyswarm.manager.routes.status import with_route_facts  # most clusters have no route
+        from pyswarm.manager.features.routes.status import with_route_facts  # most clusters have no route
 
         explanation = with_route_facts(snapshot, explanation, now=now)
     return explanation if rights.scope is None else _masked(explanation, rights)

@@ -15,7 +15,7 @@ from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.common.values.logins import parse_registry, username_of
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.control.cluster import require_cluster
-from pyswarm.manager.operations import registry_logins as decide
+from pyswarm.manager.core.operations import registry_logins as decide
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.store import Store

@@ -11,19 +11,19 @@ from msgspec.structs import replace
 
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.validation.secrets_configs import validate_payload
-from pyswarm.manager.access.checks import authorize, check_may_compare, check_request, permitted
-from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, permitted
+from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
-from pyswarm.manager.operations.payload_removal import remove_payload
-from pyswarm.manager.operations.secrets import (
+from pyswarm.manager.core.operations.payload_removal import remove_payload
+from pyswarm.manager.core.operations.secrets import (
     create_payload,
     newest_config,
     newest_secret,
     relabel_payload,
 )
+from pyswarm.manager.features.routes.table import proxy_settings
 from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.routes.table import proxy_settings
 from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.gather import Decide, IndependentCreation
 from pyswarm.manager.store.kinds import name_key
@@ -150,7 +150,10 @@ class PayloadMethods:
         return pb.ListConfigsResponse(configs=configs, version=snapshot.version)
 
     async def RotatePayload(self, request: pb.RotatePayloadRequest, context: Any) -> pb.RotatePayloadResponse:
-        from pyswarm.manager.operations.secret_rotation import Rotation, rotate_payload  # it imports the orchestrator
+        from pyswarm.manager.core.operations.secret_rotation import (  # it imports the orchestrator
+            Rotation,
+            rotate_payload,
+        )
 
         rotation: Rotation | None = None
         rights = caller_rights()
@@ -178,7 +181,7 @@ class PayloadMethods:
         )
 
     async def PrunePayloads(self, request: pb.PrunePayloadsRequest, context: Any) -> pb.PrunePayloadsResponse:
-        from pyswarm.manager.operations.secret_rotation import prune_payloads
+        from pyswarm.manager.core.operations.secret_rotation import prune_payloads
 
         _check_kind(request.kind)
         names: Sequence[str] = ()
@@ -213,7 +216,7 @@ def _authorize_rotation(
     rights: Rights, snapshot: Snapshot, payload: Secret | Config, data: bytes, new_id: Callable[[], str]
 ) -> None:
     """Refuse unchanged content in the same way as new content, so that the answer does not confirm a guess."""
-    from pyswarm.manager.operations.secret_rotation import rotate_payload, versions_of
+    from pyswarm.manager.core.operations.secret_rotation import rotate_payload, versions_of
 
     newest = versions_of(snapshot, payload)[-1]
     is_unchanged = newest.spec.data == data
@@ -236,8 +239,8 @@ async def _check_dns_credentials(snapshot: Snapshot, name: str, data: bytes, rig
     except NotFound:
         return  # the rotation reports that, after a read barrier
     if secret in snapshot.secrets_named(settings.dns_secret):
-        from pyswarm.manager.routes.certificates.job_process import check_credentials
-        from pyswarm.manager.routes.certificates.jobs import DnsCredentials
+        from pyswarm.manager.features.routes.certificates.job_process import check_credentials
+        from pyswarm.manager.features.routes.certificates.jobs import DnsCredentials
 
         await check_credentials(DnsCredentials(settings.dns_provider, settings.dns_secret, secret.id, data))
 

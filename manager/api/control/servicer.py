@@ -22,7 +22,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.rotation_waits import rotation_warnings
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
-from pyswarm.manager.access.checks import permitted
+from pyswarm.manager.api.access.checks import permitted
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.control.cluster import ClusterMethods, require_cluster
@@ -33,15 +33,15 @@ from pyswarm.manager.api.control.watch import watch_events
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node
-from pyswarm.manager.ca.lifetimes import ca_expiry_warnings
-from pyswarm.manager.leader.roles import check_demotion
-from pyswarm.manager.operations.nodes import check_can_be_manager, remove_node
+from pyswarm.manager.core.ca.lifetimes import ca_expiry_warnings
+from pyswarm.manager.core.leader.roles import check_demotion
+from pyswarm.manager.core.operations.nodes import check_can_be_manager, remove_node
+from pyswarm.manager.core.tasks.names import task_name
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.manager.tasks.names import task_name
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
 from pyswarm.proto.model.objects import Node
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from pyswarm.manager.api.control.explain import AutoscaleStatusOf
     from pyswarm.manager.api.control.stacks import StackMethods
     from pyswarm.manager.api.control.writes import WriteMethods
-    from pyswarm.manager.orchestrator.moves.rebalance import PlannedMove
+    from pyswarm.manager.core.orchestrator.moves.rebalance import PlannedMove
     from pyswarm.proto.v1.control_pb2_grpc import ControlServicer as _GeneratedServicer
 else:
     _GeneratedServicer = object  # only the type checker needs it, and its module is large
@@ -203,7 +203,7 @@ class ControlServicer(
     async def RebalanceServices(
         self, request: pb.RebalanceServicesRequest, context: Any
     ) -> pb.RebalanceServicesResponse:
-        from pyswarm.manager.orchestrator.moves.rebalance import check_can_be_rebalanced, rebalance
+        from pyswarm.manager.core.orchestrator.moves.rebalance import check_can_be_rebalanced, rebalance
 
         snapshot, rights = await self._read(), caller_rights()
         services = find_services(await visible_part(snapshot, rights), request.ids)

@@ -16,17 +16,17 @@ from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.newer_fields import check_keeps_route_options
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.manager.access.checks import authorize, check_may_compare, check_request, check_stack_request
-from pyswarm.manager.access.rights import Rights
-from pyswarm.manager.access.scope import check_new_stack
+from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, check_stack_request
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.scope import check_new_stack
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
-from pyswarm.manager.explain.preview import ServicePreview, changed_specs, forecast
-from pyswarm.manager.operations.registry_logins import with_service_logins
-from pyswarm.manager.operations.secrets import newest_secret
-from pyswarm.manager.operations.stack_history import check_unchanged_since
-from pyswarm.manager.operations.stacks import (
+from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
+from pyswarm.manager.core.operations.registry_logins import with_service_logins
+from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.operations.stack_history import check_unchanged_since
+from pyswarm.manager.core.operations.stacks import (
     DeployOptions,
     StackChange,
     StackDecision,
@@ -34,10 +34,10 @@ from pyswarm.manager.operations.stacks import (
     remove_stack,
     rollback_stack,
 )
-from pyswarm.manager.orchestrator.start_order import describe_dependencies
+from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
+from pyswarm.manager.features.routes.ownership import check_callers_changes
+from pyswarm.manager.features.routes.writes import as_requested
 from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.routes.ownership import check_callers_changes
-from pyswarm.manager.routes.writes import as_requested
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -67,8 +67,8 @@ class StackMethods:
             plan, outcome = rollback_stack(visible, request.name, undo=request.undo, new_id=self._entropy.new_id)
             written = (change.object for change in plan.changes if isinstance(change, Create | Update))
             if specs := [obj.spec for obj in written if isinstance(obj, Service) and obj.spec.endpoint_spec.routes]:
-                from pyswarm.manager.routes.option_guards import lost_protection_warnings
-                from pyswarm.manager.routes.protection import protection_warnings
+                from pyswarm.manager.features.routes.option_guards import lost_protection_warnings
+                from pyswarm.manager.features.routes.protection import protection_warnings
 
                 first, *rest = outcome
                 notices = *lost_protection_warnings(visible, request.name, specs), *protection_warnings(visible, specs)
@@ -144,8 +144,8 @@ class StackMethods:
                 new_id=self._entropy.new_id,
             )
             if any(spec.endpoint_spec.routes for spec in specs):
-                from pyswarm.manager.routes.option_guards import lost_protection_warnings
-                from pyswarm.manager.routes.settings import certificate_notices  # most stacks have no route
+                from pyswarm.manager.features.routes.option_guards import lost_protection_warnings
+                from pyswarm.manager.features.routes.settings import certificate_notices  # most stacks have no route
 
                 first, *rest = outcome
                 notices = certificate_notices(snapshot, plan, request.name)

@@ -10,7 +10,7 @@ from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.listing import networks_with
 from pyswarm.manager.api.selection import find_nodes, find_services, find_tasks, in_stack
-from pyswarm.manager.orchestrator.updates.pending_revision import differs_only_in_placement
+from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store

@@ -21,17 +21,17 @@ from pyswarm.common.specs.newer_fields import (
     has_stripped_task_volume,
 )
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.manager.access.checks import check_request
-from pyswarm.manager.access.rights import Rights, storable_as_sent
+from pyswarm.manager.api.access.checks import check_request
+from pyswarm.manager.api.access.rights import Rights, storable_as_sent
+from pyswarm.manager.api.audit.auditor import note_request
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.control import secrets_and_configs as payloads
 from pyswarm.manager.api.control.read_ahead import read_ahead
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.selection import one_service
-from pyswarm.manager.audit.auditor import note_request
-from pyswarm.manager.operations import services
-from pyswarm.manager.operations.registry_logins import with_service_logins
-from pyswarm.manager.routes.writes import as_requested
+from pyswarm.manager.core.operations import services
+from pyswarm.manager.core.operations.registry_logins import with_service_logins
+from pyswarm.manager.features.routes.writes import as_requested
 from pyswarm.manager.store.batch import EntryTooLarge
 from pyswarm.manager.store.changes import Delete, Expect, Plan
 from pyswarm.manager.store.conflict import Conflict

@@ -11,11 +11,11 @@ import grpc.aio
 from pyswarm.common.audit_record import Operation
 from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import current_caller, current_user
-from pyswarm.manager.audit.auditor import Auditor, can_replicate_records
-from pyswarm.manager.audit.merge import select_spans
-from pyswarm.manager.audit.operations import ENGINE_PREFIX, name_of_node, shorten
-from pyswarm.manager.audit.query import AuditQuery, LogSource
-from pyswarm.manager.audit.recorder import OpenChannel, Recorder
+from pyswarm.manager.api.audit.auditor import Auditor, can_replicate_records
+from pyswarm.manager.api.audit.merge import select_spans
+from pyswarm.manager.api.audit.operations import ENGINE_PREFIX, name_of_node, shorten
+from pyswarm.manager.api.audit.query import AuditQuery, LogSource
+from pyswarm.manager.api.audit.recorder import OpenChannel, Recorder
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable

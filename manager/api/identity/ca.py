@@ -16,21 +16,21 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.common.rpc.identity import Caller, current_caller
-from pyswarm.manager.ca.docker_api import docker_api_profile
-from pyswarm.manager.ca.issue import check_clock, check_valid_for_client
-from pyswarm.manager.ca.lifetimes import record_certificate_until
-from pyswarm.manager.ca.profile import node_profile
-from pyswarm.manager.ca.renewal import (
+from pyswarm.manager.core.ca.docker_api import docker_api_profile
+from pyswarm.manager.core.ca.issue import check_clock, check_valid_for_client
+from pyswarm.manager.core.ca.lifetimes import record_certificate_until
+from pyswarm.manager.core.ca.profile import node_profile
+from pyswarm.manager.core.ca.renewal import (
     certified_node,
     certified_role,
     check_renewable,
     renewal,
     verify_key_possession,
 )
-from pyswarm.manager.ca.root import BACKDATE_SECONDS, certificate_to_pem
-from pyswarm.manager.ca.signer import Signer
-from pyswarm.manager.ca.tokens import role_of_token
-from pyswarm.manager.dispatcher.serving.descriptions import description_in
+from pyswarm.manager.core.ca.root import BACKDATE_SECONDS, certificate_to_pem
+from pyswarm.manager.core.ca.signer import Signer
+from pyswarm.manager.core.ca.tokens import role_of_token
+from pyswarm.manager.core.dispatcher.serving.descriptions import description_in
 from pyswarm.manager.store.changes import Create, Expect, Plan
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

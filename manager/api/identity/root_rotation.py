@@ -14,10 +14,10 @@ from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
 from pyswarm.common.rules.rotation_waits import can_skip, display_name, rotation_waits
 from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.api.control.cluster import require_cluster
-from pyswarm.manager.ca import rotation
-from pyswarm.manager.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
-from pyswarm.manager.ca.signer import Signer
-from pyswarm.manager.operations.cluster import updated_cluster
+from pyswarm.manager.core.ca import rotation
+from pyswarm.manager.core.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
+from pyswarm.manager.core.ca.signer import Signer
+from pyswarm.manager.core.operations.cluster import updated_cluster
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

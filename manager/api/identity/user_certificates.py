@@ -16,14 +16,14 @@ from pyswarm.common.pki.roles import USER_OU
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.rpc.user_access import check_not_expired
 from pyswarm.common.validation.users import key_label
+from pyswarm.manager.api.audit.auditor import note_key
 from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.identity.ca import manager_addresses
-from pyswarm.manager.audit.auditor import note_key
-from pyswarm.manager.ca.issue import public_key_of
-from pyswarm.manager.ca.profile import Profile
-from pyswarm.manager.ca.root import certificate_to_pem
-from pyswarm.manager.ca.signer import Signer
-from pyswarm.manager.operations.users import NEW_INVITATION_REMEDY, holder_of, redeem_invitation
+from pyswarm.manager.core.ca.issue import public_key_of
+from pyswarm.manager.core.ca.profile import Profile
+from pyswarm.manager.core.ca.root import certificate_to_pem
+from pyswarm.manager.core.ca.signer import Signer
+from pyswarm.manager.core.operations.users import NEW_INVITATION_REMEDY, holder_of, redeem_invitation
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot

@@ -9,10 +9,10 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.invitation import SECRET_BYTES, make_invitation
 from pyswarm.common.rpc.identity import current_caller, current_user
-from pyswarm.manager.access.scope import check_scope
+from pyswarm.manager.api.access.scope import check_scope
 from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.identity.user_certificates import cluster_contact, requested_key
-from pyswarm.manager.operations import users as decide
+from pyswarm.manager.core.operations import users as decide
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot

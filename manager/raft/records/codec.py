@@ -38,7 +38,7 @@ class BadMessage(InvalidArgument):
 
 
 class ClockSample(Struct, frozen=True, array_like=True, tag="clock"):
-    """The sender's system clock, and its cluster time once that is established (manager/clock/).
+    """The sender's system clock, and its cluster time once that is established (manager/core/clock/).
 
     Not part of Raft. Sent only to members whose Hello included one, because older versions would close the stream.
     """

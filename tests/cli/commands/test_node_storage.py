@@ -12,9 +12,9 @@ from pyswarm.cli.client.node_storage import CONCURRENT_QUERIES, query_nodes
 from pyswarm.cli.view.volumes.node_storage import node_volume_rows
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.specs.image_mounts import SEED_DIGEST_LABEL
-from pyswarm.manager.access.rights import UNRESTRICTED, Rights
-from pyswarm.manager.access.scope import Scope
-from pyswarm.manager.api.storage import node_storage
+from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
+from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.features.volumes.api import node_storage
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, Reason, SwarmError, Unavailable
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.users import UserRole

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.notifications import NotificationsClient
 from pyswarm.common.audit_record import Operation
-from pyswarm.manager.audit.requests import describe_request
-from pyswarm.manager.operations import destinations
+from pyswarm.manager.api.audit.requests import describe_request
+from pyswarm.manager.features.alerts import destinations
 from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied

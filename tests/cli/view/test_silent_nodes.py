@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.view.cluster.nodes import node_warnings
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY
-from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
+from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reasons import ReasonCode

@@ -34,7 +34,7 @@ from pyswarm.engine.docker_json.swarm_json import (
     read_node,
     read_recovered_cluster,
 )
-from pyswarm.manager.ca.root import certificate_to_pem, new_key, self_signed_root
+from pyswarm.manager.core.ca.root import certificate_to_pem, new_key, self_signed_root
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model import spec as model
 from pyswarm.proto.model.confinement import Confinement, Device, DeviceRequest, Tuning

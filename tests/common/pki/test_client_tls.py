@@ -22,11 +22,11 @@ from pyswarm.common.specs.log_settings import SplunkSettings
 from pyswarm.deploy.cloud_init import install
 from pyswarm.deploy.machines.artefacts import artefact_of, stored_copy
 from pyswarm.deploy.machines.interface import DeployError
-from pyswarm.manager.ca import cfssl_client
-from pyswarm.manager.ca.cfssl_protocol import ExternalCAFailure
-from pyswarm.manager.ca.root import key_to_pem, new_key
-from pyswarm.manager.routes.certificates.acme_client import call_ca
-from pyswarm.manager.routes.certificates.jobs import AcmeAccount, AcmeFailed, CheckRenewal
+from pyswarm.manager.core.ca import cfssl_client
+from pyswarm.manager.core.ca.cfssl_protocol import ExternalCAFailure
+from pyswarm.manager.core.ca.root import key_to_pem, new_key
+from pyswarm.manager.features.routes.certificates.acme_client import call_ca
+from pyswarm.manager.features.routes.certificates.jobs import AcmeAccount, AcmeFailed, CheckRenewal
 from pyswarm.proto.model.objects import ExternalCA
 
 

@@ -6,7 +6,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from pyswarm.common.pki.image_tickets import check_ticket, make_ticket
-from pyswarm.manager.ca.root import certificate_to_pem, self_signed_root
+from pyswarm.manager.core.ca.root import certificate_to_pem, self_signed_root
 from pyswarm.proto.errors import PermissionDenied
 
 NOW = 1_800_000_000.0

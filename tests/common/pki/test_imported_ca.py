@@ -15,7 +15,7 @@ from lib.pki.imported_cas import make_ca
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.pki.imported_ca import import_ca
 from pyswarm.common.pki.pem_files import read_file, read_regular_file
-from pyswarm.manager.ca.root import leaf_usage
+from pyswarm.manager.core.ca.root import leaf_usage
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import ExternalCA, RootCA
 

@@ -9,8 +9,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from pyswarm.manager.object_stores.listing import list_volume_directories
-from pyswarm.manager.object_stores.requests import list_request
+from pyswarm.manager.features.backups.object_stores.listing import list_volume_directories
+from pyswarm.manager.features.backups.object_stores.requests import list_request
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "hunter2"}

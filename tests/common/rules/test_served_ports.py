@@ -9,12 +9,12 @@ from pyswarm.cli.dashboard.records import TaskCounts
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.services.routes import RouteReport, port_warnings, route_row
 from pyswarm.common.rules.served_ports import port_problem
-from pyswarm.manager.access.rights import UNRESTRICTED
-from pyswarm.manager.api.routes import _route_list
-from pyswarm.manager.explain.explanation import explain_service
-from pyswarm.manager.metrics.figures import fill_cluster_metrics
-from pyswarm.manager.metrics.outcomes import Outcomes
-from pyswarm.manager.overview.counts import TaskCounter
+from pyswarm.manager.api.access.rights import UNRESTRICTED
+from pyswarm.manager.api.explain.explanation import explain_service
+from pyswarm.manager.api.overview.counts import TaskCounter
+from pyswarm.manager.features.metrics.figures import fill_cluster_metrics
+from pyswarm.manager.features.metrics.outcomes import Outcomes
+from pyswarm.manager.features.routes.servicer import _route_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Listeners, Service, Task, UpdateStatus
 from pyswarm.proto.model.routes import Route

@@ -15,7 +15,7 @@ from pyswarm.common.rules.windows import split_short_mount
 from pyswarm.common.validation.container import container_problems
 from pyswarm.engine.docker_json.docker_form import docker_spec
 from pyswarm.engine.docker_json.read_service import read_service
-from pyswarm.manager.access.elevation import elevations
+from pyswarm.manager.api.access.elevation import elevations
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.resources import Platform
 from pyswarm.proto.model.spec import ConfigReference, ContainerSpec, FileTarget, Mount, ServiceSpec

@@ -7,7 +7,7 @@ from lib.builders import a_node
 from lib.user_cluster import UserCluster, user_cluster
 
 from pyswarm.deploy.boot.node import LocalNode
-from pyswarm.manager.api.storage import volumes
+from pyswarm.manager.features.volumes.api import volumes
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.states import NodeState, Role

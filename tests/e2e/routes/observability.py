@@ -8,7 +8,7 @@ import pytest
 from lib.haproxy import can_pass_on_tables
 from lib.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
 
-from pyswarm.manager.routes.haproxy.statistics import COMMAND_PORT
+from pyswarm.manager.features.routes.haproxy.statistics import COMMAND_PORT
 from pyswarm.proto.model.routes import PROXY_NAME
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]

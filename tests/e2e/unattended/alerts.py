@@ -23,7 +23,7 @@ from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.common.alerts.catalogue import RULES
 from pyswarm.deploy.lab.lab import records, running_lab
 from pyswarm.deploy.lab.topology import GATEWAY
-from pyswarm.manager.alerts.notifier import HEARTBEAT_SECONDS
+from pyswarm.manager.features.alerts.notifier import HEARTBEAT_SECONDS
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(1200)]
 
@@ -113,7 +113,7 @@ def test_a_leader_without_a_destination_imports_none_of_the_loop() -> None:
     command = [sys.executable, "-c", LIST_MODULES_OF_A_LEADER]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=True)
     modules = {name for name in done.stdout.split() if ".alerts." in name or name.startswith("apprise")}
-    assert modules == {f"pyswarm.manager.alerts.{name}" for name in ("loop", "sources")}
+    assert modules == {f"pyswarm.manager.features.alerts.{name}" for name in ("loop", "sources")}
 
 
 def test_heartbeats_are_sent_in_a_cluster_with_a_route(site: Site) -> None:

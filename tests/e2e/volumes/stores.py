@@ -21,7 +21,7 @@ from pyswarm.common.restic import commands
 from pyswarm.common.restic.failures import RepositoryDamaged, RepositoryLocked, StoreUnreachable, WrongPassword
 from pyswarm.common.restic.output import protected_ids
 from pyswarm.common.restic.repository import Repository, repository_password
-from pyswarm.manager.object_stores.listing import list_volume_directories
+from pyswarm.manager.features.backups.object_stores.listing import list_volume_directories
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, ResourceExhausted
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]

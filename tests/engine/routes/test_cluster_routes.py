@@ -20,7 +20,7 @@ from pyswarm.common.node.addresses import InterfaceAddress
 from pyswarm.common.node.node_record import NodeRecord, Role, to_json
 from pyswarm.common.values.logins import password_login
 from pyswarm.engine.routes.cluster.addresses import parse_addresses
-from pyswarm.manager.operations.services import create_service
+from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL, Scale, Service

@@ -13,7 +13,7 @@ from lib.user_cluster import UserCluster
 
 from pyswarm.common.docker_api.cluster.service_json import service_json
 from pyswarm.common.rpc.tls import Certificates
-from pyswarm.manager.access.elevation import elevations
+from pyswarm.manager.api.access.elevation import elevations
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, TaskSpec
 from pyswarm.proto.model.users import UserRole

@@ -14,11 +14,11 @@ from lib.builders import a_node
 from lib.network.expected_views import ALL_KINDS, a_data_path, update_from
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.assignments import AssignedTask
-from pyswarm.manager.dispatcher.reports import Report
-from pyswarm.manager.dispatcher.serving.assigner import Assigner
-from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
+from pyswarm.manager.core.dispatcher.assignments import AssignedTask
+from pyswarm.manager.core.dispatcher.reports import Report
+from pyswarm.manager.core.dispatcher.serving.assigner import Assigner
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, NodeCondition
 from pyswarm.proto.model.objects import TaskStatus

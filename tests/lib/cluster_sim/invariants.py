@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from lib.cluster_sim.agent import AgentTask, SimAgent
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
-from pyswarm.manager.orchestrator.slots import slot_key, slots_of
+from pyswarm.manager.core.orchestrator.slots import slot_key, slots_of
+from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
-from pyswarm.manager.tasks.placement import is_lost, satisfies
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import (

@@ -7,7 +7,7 @@ from lib.builders import a_cluster, a_service_spec
 from lib.cluster_sim.agent import SimAgent
 from lib.cluster_sim.simulation import Simulation
 
-from pyswarm.manager.operations.services import create_service
+from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.store.changes import Create
 
 REPLICAS = 7

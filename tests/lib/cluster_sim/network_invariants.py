@@ -7,10 +7,10 @@ from lib.cluster_sim.invariants import InvariantBroken
 from lib.network.expected_views import expected_views, same_views
 
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
-from pyswarm.manager.dispatcher.networks.views import addresses_of, is_serving
+from pyswarm.manager.core.dispatcher.networks.views import addresses_of, is_serving
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
-from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.objects import Task
 
 DECIDED_SECONDS = 0.4

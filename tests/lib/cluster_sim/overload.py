@@ -17,7 +17,7 @@ from lib.cluster_sim.slow_managers import Managers, QueueingAgent
 from lib.sim.virtual_time import HOST
 
 from pyswarm.common.heartbeat_timing import grace_seconds
-from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.proto.model.spec import ServiceSpec
 
 NODES = (12, 40)

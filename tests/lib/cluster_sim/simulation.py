@@ -27,11 +27,11 @@ from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
-from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.leader.leadership import lead
-from pyswarm.manager.operations.networks import create_network
-from pyswarm.manager.operations.services import create_service, update_service
-from pyswarm.manager.orchestrator.slots import slot_key
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.leader.leadership import lead
+from pyswarm.manager.core.operations.networks import create_network
+from pyswarm.manager.core.operations.services import create_service, update_service
+from pyswarm.manager.core.orchestrator.slots import slot_key
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot

@@ -21,8 +21,8 @@ from pyswarm.common.heartbeat_timing import (
     reconnect_backoff,
     session_open_seconds,
 )
-from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.errors import Unavailable
 
 MESSAGE_SECONDS = 0.004

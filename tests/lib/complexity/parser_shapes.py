@@ -76,7 +76,7 @@ from pyswarm.engine.docker_json.image_progress import platform_from_query
 from pyswarm.engine.docker_json.registry_auth import login_of
 from pyswarm.engine.docker_json.top import top_json
 from pyswarm.engine.http.target import read_target
-from pyswarm.manager.object_stores import requests as store_requests
+from pyswarm.manager.features.backups.object_stores import requests as store_requests
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import ExternalCA
@@ -209,7 +209,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         f"AZURE_ACCOUNT_KEY={text}"
     ),
     "common/restic/retention.py:parse_keep": retention.parse_keep,
-    "manager/object_stores/requests.py:is_plain_word": store_requests.is_plain_word,
+    "manager/features/backups/object_stores/requests.py:is_plain_word": store_requests.is_plain_word,
     "common/values/cloud_registries.py:parse_cloud_registry": cloud_registries.parse_cloud_registry,
     "common/values/detach_keys.py:parse_keys": parse_keys,
     "common/values/logins.py:parse_registry": logins.parse_registry,

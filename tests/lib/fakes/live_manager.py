@@ -24,14 +24,14 @@ from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.path_queries import PathQueries
-from pyswarm.manager.leader.leadership import lead
+from pyswarm.manager.core.leader.leadership import lead
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.model.objects import Node, Task, TaskStatus
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.v1 import control_pb2_grpc, needs_pb2_grpc, networks_pb2_grpc

@@ -12,15 +12,17 @@ REMOVED_FIXES = {
     "recent-backups": (
         ("common/restic/retention.py", "48 * 3600", "0"),
         (
-            "manager/volumes/jobs.py",
+            "manager/features/volumes/jobs.py",
             "if is_scheduled and record is not None and record.policy.target == target.id:",
             "if record is not None and operation.kind is OperationKind.BACKUP:",
         ),
     ),
     # A task whose `local` volume has vanished starts with an empty one.
-    "lost-volumes": (("manager/dispatcher/required_volumes.py", "in _locations_on(snapshot, node) if", "in () if"),),
+    "lost-volumes": (
+        ("manager/core/dispatcher/required_volumes.py", "in _locations_on(snapshot, node) if", "in () if"),
+    ),
     # The advice after a lost node leaves out the copy of the last move.
-    "newest-copy": (("manager/volumes/data_sources.py", ", *_copy_sources(snapshot, volume)]", "]"),),
+    "newest-copy": (("manager/features/volumes/data_sources.py", ", *_copy_sources(snapshot, volume)]", "]"),),
 }
 """By name: the files to change, each with a text and its replacement."""
 

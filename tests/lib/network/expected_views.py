@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from lib.builders import a_node, a_service, a_service_spec
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.networks.mesh import (
+from pyswarm.manager.core.dispatcher.networks.mesh import (
     accepts_ipv6,
     cluster_spec,
     data_path_role_of,
@@ -20,10 +20,10 @@ from pyswarm.manager.dispatcher.networks.mesh import (
     is_entry,
     is_published_for_ipv6,
 )
-from pyswarm.manager.dispatcher.networks.sent_networks import PendingUpdate
-from pyswarm.manager.dispatcher.networks.views import full_network_update, is_placed, is_serving, peer_of
+from pyswarm.manager.core.dispatcher.networks.sent_networks import PendingUpdate
+from pyswarm.manager.core.dispatcher.networks.views import full_network_update, is_placed, is_serving, peer_of
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkViewUpdate, Share
 from pyswarm.proto.model.networks import DataPath, NetworkReference, NetworkSpec, Subnet, VirtualAddress
 from pyswarm.proto.model.objects import Attachment, Network, Node, Revision, Service, Task

@@ -9,10 +9,10 @@ from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.common.pki.join_token import root_digest
-from pyswarm.manager.ca.issue import sign_locally
-from pyswarm.manager.ca.profile import node_profile
-from pyswarm.manager.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
-from pyswarm.manager.ca.tokens import make_join_tokens
+from pyswarm.manager.core.ca.issue import sign_locally
+from pyswarm.manager.core.ca.profile import node_profile
+from pyswarm.manager.core.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
+from pyswarm.manager.core.ca.tokens import make_join_tokens
 from pyswarm.proto.model.objects import RootCA
 from pyswarm.proto.model.states import Role
 

@@ -9,7 +9,7 @@ from lib.cluster import Cluster
 from pyswarm.common.rpc.tls import read_certificates
 
 DOWN_MESSAGE = "node is down"
-"""Logged by manager/dispatcher/serving/node_watch.py."""
+"""Logged by manager/core/dispatcher/serving/node_watch.py."""
 
 
 @contextmanager

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.rpc.tls import Certificates
-from pyswarm.manager.ca.tokens import make_join_tokens
+from pyswarm.manager.core.ca.tokens import make_join_tokens
 from pyswarm.proto.model.objects import RootCA, RootRotation
 from pyswarm.proto.model.states import Role, RotationPhase
 

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import Caller, set_caller
-from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.dispatcher.serving.servicer import DispatcherServicer
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -6,10 +6,10 @@ from lib.builders import a_revision, a_service
 from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.autoscale import decide_scale
-from pyswarm.manager.orchestrator.replica_count import scale_changes, with_current_count
+from pyswarm.manager.core.orchestrator.replica_count import scale_changes, with_current_count
+from pyswarm.manager.features.autoscaling.decision import decide_scale
+from pyswarm.manager.features.usage.port import MeanUsage
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.usage.port import MeanUsage
 from pyswarm.proto.model.objects import Scale, Service
 from pyswarm.proto.model.spec import Autoscale
 

@@ -7,11 +7,11 @@ from lib.cluster_volume_world import PER_SLOT, cluster, with_pool
 from lib.shapes.parts import NOW, Work, nodes, reconciled, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.explain.cluster_volumes import explain_cluster_volumes, simulated_operations
-from pyswarm.manager.operations.cluster_volumes import cluster_volume_steps
-from pyswarm.manager.orchestrator.moves.volume_moves import eviction_deadline
-from pyswarm.manager.scheduler.cluster_placement import place_on_cluster_volumes
-from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.api.explain.cluster_volumes import explain_cluster_volumes, simulated_operations
+from pyswarm.manager.core.operations.cluster_volumes import cluster_volume_steps
+from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
+from pyswarm.manager.core.scheduler.cluster_placement import place_on_cluster_volumes
+from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ContainerSpec

@@ -7,7 +7,7 @@ from lib.network.expected_views import a_peer_node
 from lib.shapes.parts import Work, shape
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.floating_address import PEERS_MAX, floating_assignments
+from pyswarm.manager.core.dispatcher.floating_address import PEERS_MAX, floating_assignments
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import FloatingStatus
 

@@ -5,11 +5,11 @@ from functools import partial
 from lib.builders import a_revision, a_service, a_task
 from lib.shapes.parts import NOW, Work, nodes, shape, snapshot_of
 
-from pyswarm.manager.dispatcher.assignments import assignments_of
-from pyswarm.manager.dispatcher.image_needs import image_needs
-from pyswarm.manager.dispatcher.image_sources import SourceTree
-from pyswarm.manager.operations import cluster_images
-from pyswarm.manager.tasks.node_support import cluster_image_ids
+from pyswarm.manager.core.dispatcher.assignments import assignments_of
+from pyswarm.manager.core.dispatcher.image_needs import image_needs
+from pyswarm.manager.core.dispatcher.image_sources import SourceTree
+from pyswarm.manager.core.operations import cluster_images
+from pyswarm.manager.core.tasks.node_support import cluster_image_ids
 from pyswarm.proto.model.objects import ClusterImage
 
 

@@ -6,7 +6,7 @@ from lib.builders import a_service
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.proto.model.objects import CronStatus, JobStatus, Service
 from pyswarm.proto.model.spec import CronSchedule, GlobalJob, ReplicatedJob
 from pyswarm.proto.model.states import (

@@ -9,13 +9,13 @@ from lib.network.expected_views import ALL_KINDS, a_peer_node, a_service_on, an_
 from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.networks.data_paths import can_store_network_fields
-from pyswarm.manager.dispatcher.networks.network_table import NetworkTable
-from pyswarm.manager.dispatcher.networks.node_numbers import NodeNumbers
-from pyswarm.manager.dispatcher.networks.release import Releases
-from pyswarm.manager.dispatcher.networks.sent_networks import SentNetworks
-from pyswarm.manager.dispatcher.networks.views import full_network_update
-from pyswarm.manager.dispatcher.reports import withdrawal_reports
+from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields
+from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
+from pyswarm.manager.core.dispatcher.networks.node_numbers import NodeNumbers
+from pyswarm.manager.core.dispatcher.networks.release import Releases
+from pyswarm.manager.core.dispatcher.networks.sent_networks import SentNetworks
+from pyswarm.manager.core.dispatcher.networks.views import full_network_update
+from pyswarm.manager.core.dispatcher.reports import withdrawal_reports
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Attachment, Node, Service, Task

@@ -17,22 +17,22 @@ from lib.builders import (
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.allocator import hosts, subnets
-from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.leader.pending_tasks import PendingTasks
-from pyswarm.manager.operations.attachments import (
+from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task
+from pyswarm.manager.core.allocator import hosts, subnets
+from pyswarm.manager.core.leader.pending_tasks import PendingTasks
+from pyswarm.manager.core.operations.attachments import (
     attachment_id,
     connect,
     connect_standalone,
     disconnect,
     disconnect_standalone,
 )
-from pyswarm.manager.operations.network_removal import plan_cleanup, prune_networks, remove_network
-from pyswarm.manager.operations.networks import create_network
-from pyswarm.manager.operations.services import update_service
-from pyswarm.manager.operations.stack_networks import check_no_implicit_detach
-from pyswarm.manager.operations.stacks import apply_stack, remove_stack
-from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.core.operations.network_removal import plan_cleanup, prune_networks, remove_network
+from pyswarm.manager.core.operations.networks import create_network
+from pyswarm.manager.core.operations.services import update_service
+from pyswarm.manager.core.operations.stack_networks import check_no_implicit_detach
+from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack
+from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot

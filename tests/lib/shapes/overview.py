@@ -7,11 +7,11 @@ from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.log_lines import segments_of
-from pyswarm.manager.access.rights import UNRESTRICTED
-from pyswarm.manager.overview.changes import select
-from pyswarm.manager.overview.counts import TaskCounter
-from pyswarm.manager.overview.restarts import restarts_among
-from pyswarm.manager.overview.task_pages import task_page
+from pyswarm.manager.api.access.rights import UNRESTRICTED
+from pyswarm.manager.api.overview.changes import select
+from pyswarm.manager.api.overview.counts import TaskCounter
+from pyswarm.manager.api.overview.restarts import restarts_among
+from pyswarm.manager.api.overview.task_pages import task_page
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.states import TaskState

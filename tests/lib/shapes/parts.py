@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from lib.builders import a_cluster, a_node, a_revision, a_task, counting_ids
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.object_union import Object

@@ -7,17 +7,17 @@ from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snaps
 from msgspec.structs import replace
 
 from pyswarm.common.specs.differences import differences
-from pyswarm.manager.dispatcher.assignments import assignments_of, difference
-from pyswarm.manager.dispatcher.liveness import Liveness
-from pyswarm.manager.dispatcher.reports import Report, fold
-from pyswarm.manager.explain.events import user_events
-from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.explain.older_agents import unchecked_port_warnings
-from pyswarm.manager.explain.preview import changed_specs, forecast
-from pyswarm.manager.explain.privileges import NodePolicies
-from pyswarm.manager.explain.unsupported import unsupported_warnings
-from pyswarm.manager.explain.volume_warnings import volume_warnings
-from pyswarm.manager.orchestrator.revalidate import Revalidator, by_slot, first_part, still_valid
+from pyswarm.manager.api.explain.events import user_events
+from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task
+from pyswarm.manager.api.explain.older_agents import unchecked_port_warnings
+from pyswarm.manager.api.explain.preview import changed_specs, forecast
+from pyswarm.manager.api.explain.privileges import NodePolicies
+from pyswarm.manager.api.explain.unsupported import unsupported_warnings
+from pyswarm.manager.api.explain.volume_warnings import volume_warnings
+from pyswarm.manager.core.dispatcher.assignments import assignments_of, difference
+from pyswarm.manager.core.dispatcher.liveness import Liveness
+from pyswarm.manager.core.dispatcher.reports import Report, fold
+from pyswarm.manager.core.orchestrator.revalidate import Revalidator, by_slot, first_part, still_valid
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.model.confinement import Allowance, Confinement
 from pyswarm.proto.model.objects import Secret, TaskStatus, VolumeHome

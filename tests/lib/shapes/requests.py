@@ -11,28 +11,28 @@ from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.engine.docker_json.docker_form import as_sent_of, docker_spec
 from pyswarm.engine.docker_json.merge_update import merge_service_update
-from pyswarm.manager.access.checks import authorize, check_may_compare, check_request, permitted
-from pyswarm.manager.access.images import owner_of
-from pyswarm.manager.access.rights import rights_of
-from pyswarm.manager.access.scope import check_new_stack, check_scope
-from pyswarm.manager.access.view import view_of
-from pyswarm.manager.operations.nodes import keep_only_manager, remove_node, sync_manager_addresses
-from pyswarm.manager.operations.payload_removal import remove_payload
-from pyswarm.manager.operations.secret_rotation import prune_payloads, rotate_payload
-from pyswarm.manager.operations.secrets import create_payload
-from pyswarm.manager.operations.services import (
+from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, permitted
+from pyswarm.manager.api.access.images import owner_of
+from pyswarm.manager.api.access.rights import rights_of
+from pyswarm.manager.api.access.scope import check_new_stack, check_scope
+from pyswarm.manager.api.access.view import view_of
+from pyswarm.manager.core.operations.nodes import keep_only_manager, remove_node, sync_manager_addresses
+from pyswarm.manager.core.operations.payload_removal import remove_payload
+from pyswarm.manager.core.operations.secret_rotation import prune_payloads, rotate_payload
+from pyswarm.manager.core.operations.secrets import create_payload
+from pyswarm.manager.core.operations.services import (
     create_service,
     pause_or_resume_update,
     remove_service,
     service_counts,
     update_service,
 )
-from pyswarm.manager.operations.stack_payloads import apply_payloads
-from pyswarm.manager.operations.stacks import apply_stack, remove_stack, rollback_stack
-from pyswarm.manager.orchestrator.moves.node_departures import remove_if_dead, request_drain, tasks_left_on
-from pyswarm.manager.orchestrator.reaper import reap
-from pyswarm.manager.orchestrator.volume_records import REMOVED_MAX
-from pyswarm.manager.ownership.volume_owners import record_owners
+from pyswarm.manager.core.operations.stack_payloads import apply_payloads
+from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.core.orchestrator.moves.node_departures import remove_if_dead, request_drain, tasks_left_on
+from pyswarm.manager.core.orchestrator.reaper import reap
+from pyswarm.manager.core.orchestrator.volume_records import REMOVED_MAX
+from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkSpec, Subnet

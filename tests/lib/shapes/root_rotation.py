@@ -8,7 +8,7 @@ from lib.shapes.parts import NOW, Work, shape
 from msgspec.structs import replace
 
 from pyswarm.manager.api.identity.root_rotation import rotation_status
-from pyswarm.manager.ca import rotation
+from pyswarm.manager.core.ca import rotation
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, RootCA
 from pyswarm.proto.model.states import NodeState

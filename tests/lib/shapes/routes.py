@@ -7,13 +7,13 @@ from lib.route_api import PROXY, certificate_secret, routed
 from lib.shapes.parts import NOW, Work, nodes_for, reconciled, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.manager.routes.certificates.sources import with_shared_certificates
-from pyswarm.manager.routes.checks import check_routes
-from pyswarm.manager.routes.network import with_proxy_network
-from pyswarm.manager.routes.proxy_plan import plan_proxy
-from pyswarm.manager.routes.table import all_routes
-from pyswarm.manager.routes.writes import prepare_proxy_network
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
+from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
+from pyswarm.manager.features.routes.checks import check_routes
+from pyswarm.manager.features.routes.network import with_proxy_network
+from pyswarm.manager.features.routes.proxy_plan import plan_proxy
+from pyswarm.manager.features.routes.table import all_routes
+from pyswarm.manager.features.routes.writes import prepare_proxy_network
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import Secret, Service
 from pyswarm.proto.model.routes import HostCertificate

@@ -8,10 +8,10 @@ from lib.builders import GIB, a_port, a_revision, a_service
 from lib.shapes.parts import NOW, TASKS_OF_A_NODE, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.pending_tasks import PendingTasks
-from pyswarm.manager.orchestrator.moves.overcommit import evict_overcommitted
-from pyswarm.manager.orchestrator.moves.rebalance import rebalance
-from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.core.leader.pending_tasks import PendingTasks
+from pyswarm.manager.core.orchestrator.moves.overcommit import evict_overcommitted
+from pyswarm.manager.core.orchestrator.moves.rebalance import rebalance
+from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit

@@ -6,8 +6,8 @@ from lib.builders import a_service, a_task
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.manager.orchestrator.steady_state import is_steady, stays_steady
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.orchestrator.steady_state import is_steady, stays_steady
 from pyswarm.proto.model.objects import Hold, Move, Service
 from pyswarm.proto.model.spec import Dependency, MoveConfig
 from pyswarm.proto.model.states import (

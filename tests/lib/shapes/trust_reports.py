@@ -7,7 +7,7 @@ from lib.pki.two_roots import TwoRoots
 from lib.shapes.parts import Work, nodes, shape
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.trust_reports import expected_trust_report, head_start_seconds, record_report
+from pyswarm.manager.core.dispatcher.trust_reports import expected_trust_report, head_start_seconds, record_report
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import ManagerStatus

@@ -4,7 +4,7 @@ from lib.builders import a_revision, a_service
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.proto.model.objects import Listeners, Node, PortWait, Service, TaskStatus, UpdateStatus
 from pyswarm.proto.model.spec import PortConfig, UpdateConfig
 from pyswarm.proto.model.states import (

@@ -8,12 +8,12 @@ from lib.builders import a_revision, a_service
 from lib.scale.usage import sample_of
 from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape, snapshot_of
 
-from pyswarm.manager.access.rights import UNRESTRICTED
+from pyswarm.manager.api.access.rights import UNRESTRICTED
+from pyswarm.manager.features.usage.history import History
+from pyswarm.manager.features.usage.query import UsageQuery
+from pyswarm.manager.features.usage.samples import EvaluationTime, ReceivedSample
+from pyswarm.manager.features.usage.summary import Summary, summarize
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.usage.history import History
-from pyswarm.manager.usage.query import UsageQuery
-from pyswarm.manager.usage.samples import EvaluationTime, ReceivedSample
-from pyswarm.manager.usage.summary import Summary, summarize
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.v1 import usage_pb2 as pb
 

@@ -8,27 +8,27 @@ from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, 
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
-from pyswarm.manager.access.rights import UNRESTRICTED
-from pyswarm.manager.api.storage.volumes import list_volumes
-from pyswarm.manager.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
-from pyswarm.manager.dispatcher.volume_jobs import encoded_jobs_on, nodes_with_changed_jobs
-from pyswarm.manager.explain.volume_waits import single_node_remedies
-from pyswarm.manager.orchestrator.volume_records import record_volume_locations
-from pyswarm.manager.scheduler.schedule import schedule
-from pyswarm.manager.scheduler.volume_holds import stopping_hold
+from pyswarm.manager.api.access.rights import UNRESTRICTED
+from pyswarm.manager.api.explain.volume_waits import single_node_remedies
+from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
+from pyswarm.manager.core.dispatcher.volume_jobs import encoded_jobs_on, nodes_with_changed_jobs
+from pyswarm.manager.core.orchestrator.volume_records import record_volume_locations
+from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.scheduler.volume_holds import stopping_hold
+from pyswarm.manager.features.volumes.api.volumes import list_volumes
+from pyswarm.manager.features.volumes.cluster.jobs import standby_jobs
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports, PoolState
+from pyswarm.manager.features.volumes.cluster.reconcile import apply_report
+from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
+from pyswarm.manager.features.volumes.cluster.space import limit_warnings
+from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
+from pyswarm.manager.features.volumes.cluster.status import cluster_status
+from pyswarm.manager.features.volumes.sets import choose_destination
+from pyswarm.manager.features.volumes.stack_volumes import stack_volumes
+from pyswarm.manager.features.volumes.transitions import advance, prune_operations
+from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.volumes.cluster.jobs import standby_jobs
-from pyswarm.manager.volumes.cluster.pools import PoolReports, PoolState
-from pyswarm.manager.volumes.cluster.reconcile import apply_report
-from pyswarm.manager.volumes.cluster.snapshots import plan_snapshots
-from pyswarm.manager.volumes.cluster.space import limit_warnings
-from pyswarm.manager.volumes.cluster.standbys import plan_standbys
-from pyswarm.manager.volumes.cluster.status import cluster_status
-from pyswarm.manager.volumes.sets import choose_destination
-from pyswarm.manager.volumes.stack_volumes import stack_volumes
-from pyswarm.manager.volumes.transitions import advance, prune_operations
-from pyswarm.manager.volumes.unrecorded import unrecorded_volumes
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 from pyswarm.proto.model.states import MountType

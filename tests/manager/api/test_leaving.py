@@ -12,7 +12,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.raft import RaftMembershipServicer
-from pyswarm.manager.leader.roles import RoleChanges
+from pyswarm.manager.core.leader.roles import RoleChanges
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Create

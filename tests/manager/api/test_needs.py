@@ -15,20 +15,20 @@ from msgspec.structs import replace
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api import path_queries
-from pyswarm.manager.api.logs import LogBroker
-from pyswarm.manager.api.needs import NeedsServicer
-from pyswarm.manager.api.path_queries import PathQueries
-from pyswarm.manager.explain.host_paths import (
+from pyswarm.manager.api.explain.host_paths import (
     NODES_QUERIED_MAX,
     path_checks,
     paths_by_node,
     required_paths,
     warnings_of,
 )
+from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.api.needs import NeedsServicer
+from pyswarm.manager.api.path_queries import PathQueries
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.spec import ContainerSpec, LogDriver, Mount, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import Availability, MountType, NodeState

@@ -15,9 +15,9 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.access import rule_of
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.control.servicer import ControlServicer
+from pyswarm.manager.api.explain.events import user_events
 from pyswarm.manager.api.networks import NetworksServicer
-from pyswarm.manager.explain.events import user_events
-from pyswarm.manager.leader.leadership import lead
+from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
 from pyswarm.manager.store.store import Store

@@ -19,8 +19,8 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.identity.root_rotation import WAITS_MAX, RootRotationsServicer
-from pyswarm.manager.ca.signer import ExternalCAUnavailable, Signer
-from pyswarm.manager.leader import root_rotation
+from pyswarm.manager.core.ca.signer import ExternalCAUnavailable, Signer
+from pyswarm.manager.core.leader import root_rotation
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -12,7 +12,7 @@ from pyswarm.common.pki.csr import check_issued
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.common.rpc.tls import read_certificates
-from pyswarm.manager.ca.tokens import role_of_token
+from pyswarm.manager.core.ca.tokens import role_of_token
 from pyswarm.manager.member.bootstrap import bootstrap
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.sealing.keys import open_key_file

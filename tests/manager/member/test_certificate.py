@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.pki.renewal import RENEWAL_FRACTION_MAX
-from pyswarm.manager.ca.renewal import certified_role
+from pyswarm.manager.core.ca.renewal import certified_role
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate, request_certificates
 from pyswarm.manager.sealing.keys import Kek, create_key_file, open_key_file
 from pyswarm.manager.store.changes import Create, Plan, Update

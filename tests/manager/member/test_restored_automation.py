@@ -16,13 +16,13 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.cli.view.cluster.after_restore import paused_automation_text
-from pyswarm.manager.alerts.floating_address import floating_address_alerts
-from pyswarm.manager.dispatcher.floating_address import floating_assignments
+from pyswarm.manager.core.dispatcher.floating_address import floating_assignments
+from pyswarm.manager.features.alerts.destinations import resume_destination
+from pyswarm.manager.features.alerts.floating_address import floating_address_alerts
+from pyswarm.manager.features.backups.targets import backup_delay_seconds
+from pyswarm.manager.features.reboots.requests import set_window
 from pyswarm.manager.member import restore
 from pyswarm.manager.member.restored_automation import pause_automation
-from pyswarm.manager.operations.backup_targets import backup_delay_seconds
-from pyswarm.manager.operations.destinations import resume_destination
-from pyswarm.manager.reboots.requests import set_window
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event

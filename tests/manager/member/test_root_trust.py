@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from pyswarm.common.pki.trust import is_trusted
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.tls import channel_credentials
-from pyswarm.manager.dispatcher.trust_reports import is_report_due
+from pyswarm.manager.core.dispatcher.trust_reports import is_report_due
 from pyswarm.manager.member.certificate import ManagerCertificate
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import PermissionDenied, Reason

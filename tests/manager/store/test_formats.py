@@ -14,8 +14,8 @@ from msgspec.structs import fields, replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.leader import upgrade
-from pyswarm.manager.leader.upgrade import raise_format
+from pyswarm.manager.core.leader import upgrade
+from pyswarm.manager.core.leader.upgrade import raise_format
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.apply import EMPTY, Entry, apply_entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Delete, Update

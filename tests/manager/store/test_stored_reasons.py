@@ -5,11 +5,11 @@ from lib.builders import a_cluster, a_node, a_revision, a_service, a_service_spe
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.access.redaction import redact
-from pyswarm.manager.access.scope import Scope
+from pyswarm.manager.api.access.redaction import redact
+from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.control.explain import explain
-from pyswarm.manager.dispatcher.reports import TEXT_MAX, Report, fold
-from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.core.dispatcher.reports import TEXT_MAX, Report, fold
+from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.formats import FORMAT, check_writable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import NodeStatus, TaskStatus

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.rpc.tls import read_certificates
-from pyswarm.manager.ca.tokens import rotate_join_token
+from pyswarm.manager.core.ca.tokens import rotate_join_token
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.proto.errors import (
     FailedPrecondition,

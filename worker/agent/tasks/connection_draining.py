@@ -1,6 +1,6 @@
 """Keep a replaced task running until its connections have closed: those from the proxy or, for a proxy, from clients.
 
-The managers decide which tasks may do so (`manager/orchestrator/updates/connection_draining.py`).
+The managers decide which tasks may do so (`manager/core/orchestrator/updates/connection_draining.py`).
 """
 
 import asyncio

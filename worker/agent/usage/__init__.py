@@ -1,1 +1,1 @@
-"""Samples of what the node and its tasks use. The session sends them with its heartbeats, to manager/usage/."""
+"""Samples of what the node and its tasks use. The session sends them to the leader with its heartbeats."""

@@ -3,7 +3,7 @@
 import pytest
 from lib.kubernetes_pods import Translated, config_map, pod_with, refusal, secret, translated
 
-from pyswarm.manager.orchestrator.updates.in_place import with_in_place_files
+from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.proto.model.spec import Mount, TaskSpec, files_of
 from pyswarm.proto.model.states import MountType
 

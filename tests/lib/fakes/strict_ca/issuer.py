@@ -5,7 +5,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from lib.fakes.strict_ca.protocol import Json, Problem, decode, encode
 
-from pyswarm.manager.ca.root import certificate_time, certificate_to_pem, new_key
+from pyswarm.manager.core.ca.root import certificate_time, certificate_to_pem, new_key
 
 _CA_USAGE = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
 """keyCertSign and cRLSign."""

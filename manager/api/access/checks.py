@@ -1,0 +1,70 @@
+"""The checks that the API applies to a caller's requests and plans (pure).
+
+Root and admins pass them all. The rules are imported when a non-admin first calls, so that a cluster without
+viewers and operators does not spend memory on them.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from pyswarm.common.specs.refusals import Refusal, raise_refusals
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.features.routes.ownership import check_unmanaged, dns_secret_names
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import STACK_LABEL, Config, Secret
+
+if TYPE_CHECKING:
+    from pyswarm.manager.api.access.requests import Spec
+
+
+def authorize(rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> None:
+    """Raise PermissionDenied, with all reasons, unless the caller may make every one of these changes."""
+    if not rights.is_admin:
+        from pyswarm.manager.api.access.writes import PlanCheck
+
+        check = PlanCheck(rights, snapshot, changes)
+        raise_refusals(refusal for change in changes for refusal in check.refusals(change))
+
+
+def permitted(rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> Sequence[Change]:
+    """Filter independent changes down to those that the caller may make. Used by commands that act on everything."""
+    if rights.is_admin:
+        return changes
+    from pyswarm.manager.api.access.writes import PlanCheck
+
+    check = PlanCheck(rights, snapshot, changes)
+    return [change for change in changes if next(check.refusals(change), None) is None]
+
+
+def check_request(rights: Rights, snapshot: Snapshot, specs: Sequence["Spec"]) -> None:
+    """Raise PermissionDenied if valid specs name anything outside the caller's scope."""
+    if rights.scope is not None:
+        from pyswarm.manager.api.access.requests import request_refusals
+
+        raise_refusals(request_refusals(rights, snapshot, specs))
+
+
+def check_may_compare(rights: Rights, snapshot: Snapshot, secrets: Iterable[Secret | Config], *, stack: str) -> None:
+    """Raise PermissionDenied if comparing a request's content with these stored secrets would confirm a guess.
+
+    Equal content needs no write, so `authorize` alone would not refuse it. The secrets of `stack`, which the caller is
+    deploying, are exempt if a service may mount them: the caller can read them that way, and must be able to deploy a
+    stack whose elevated services are unchanged.
+    """
+    dns_ids = {version.id for name in dns_secret_names(snapshot) for version in snapshot.secrets_named(name)}
+    changes = []
+    for secret in secrets:
+        check_unmanaged(secret)
+        if not stack or secret.spec.labels.get(STACK_LABEL) != stack or secret.id in dns_ids:
+            changes.append(Update(secret))
+    if changes:
+        authorize(rights, snapshot, changes)
+
+
+def check_stack_request(rights: Rights, stack: str) -> None:
+    """Raise PermissionDenied for a deploy of a stack outside the caller's scope."""
+    if rights.scope is not None and not rights.scope.has_stack(stack):
+        remedy = "Deploy one of those, or ask an admin: `pyswarm user update --stack`."
+        message = f"not one of your stacks ({', '.join(rights.scope.stacks)})"
+        raise_refusals([Refusal("stack", stack, "", message, remedy)])

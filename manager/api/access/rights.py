@@ -1,0 +1,83 @@
+"""A caller's role and scope (pure). Root, nodes and admins are all unrestricted here."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Final, TypeVar, cast
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.manager.api.access import redaction
+from pyswarm.manager.api.access.scope import Labelled, Scope
+from pyswarm.manager.features.routes.writes import with_requested_specs
+from pyswarm.manager.hidden_names import name_filter
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.object_union import Object
+from pyswarm.proto.model.objects import AsSent, ClusterImage, Service
+from pyswarm.proto.model.users import User, UserRole
+
+Stored = TypeVar("Stored", bound=Object)
+
+
+class Rights(Struct, frozen=True):
+    """Without a `scope`, the role applies to the whole cluster."""
+
+    role: UserRole
+    scope: Scope | None = None
+
+    @property
+    def is_admin(self) -> bool:
+        return self.role is UserRole.ADMIN
+
+    def can_see(self, subject: Labelled) -> bool:
+        return self.scope is None or self.scope.can_see(subject)
+
+    def has_stack(self, stack: str) -> bool:
+        return self.scope is None or self.scope.has_stack(stack)
+
+    def can_read_image(self, image: ClusterImage) -> bool:
+        return not image.stack or self.has_stack(image.stack)
+
+    def redact(self, subject: Stored) -> Stored:
+        """Return a visible object as this caller may read it."""
+        if isinstance(subject, Service):
+            subject = cast("Stored", with_requested_specs(subject))
+        return subject if self.is_admin else redaction.redact(subject, self.role, self.scope)
+
+    def mask(self, text: str) -> str:
+        """Hide the names of other stacks' objects in a stored status message or an agent's error."""
+        return text if self.scope is None else redaction.mask(text, self.scope)
+
+    @contextmanager
+    def masking_errors(self) -> Iterator[None]:
+        """Hide other stacks' names in the messages that are composed in the block. Planning sees all stacks."""
+        token = name_filter.set(None if self.scope is None else partial(redaction.is_visible, scope=self.scope))
+        try:
+            yield
+        except SwarmError as error:
+            if self.scope is not None:
+                redaction.mask_error(error, self.scope)
+            raise
+        finally:
+            name_filter.reset(token)
+
+
+UNRESTRICTED: Final = Rights(UserRole.ADMIN)
+
+
+def rights_of(user: User | None) -> Rights:
+    """Return a user's rights. None stands for a caller that is not a user."""
+    if user is None or user.spec.role is UserRole.ADMIN:
+        return UNRESTRICTED
+    return Rights(user.spec.role, Scope.of(user.spec) if user.spec.is_scoped else None)
+
+
+def storable_as_sent(rights: Rights, as_sent: AsSent | None) -> AsSent | None:
+    """Return the part of a caller's `AsSent` that may be stored.
+
+    Only an admin may store extra request fields (`kept`). The Docker API shows them as part of the spec, and clients
+    send that spec back with any update. A mount that an operator hid there would therefore take effect when an admin
+    next scaled the service.
+    """
+    return as_sent if as_sent is None or rights.is_admin else replace(as_sent, kept=b"")

@@ -1,0 +1,252 @@
+"""Authorize a user's write by its plan (pure).
+
+`Writer` runs these checks on every write, so the rules hold for single calls, streams, stacks and rollbacks
+alike. A change is refused unless a rule below allows its kind of object and its kind of change.
+"""
+
+from collections.abc import Iterator, Sequence
+from functools import cache, cached_property, partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.refusals import Refusal
+from pyswarm.manager.api.access import images
+from pyswarm.manager.api.access.networks import network_refusals
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.scope import Labelled, is_reserved_stack, stack_of
+from pyswarm.manager.api.access.services import ServiceRules
+from pyswarm.manager.core.operations.cluster_volumes import named_mounts
+from pyswarm.manager.core.operations.secrets import Payload
+from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
+from pyswarm.manager.core.scheduler.cluster_users import is_created
+from pyswarm.manager.features.routes.ownership import is_managed
+from pyswarm.manager.features.volumes.stack_volumes import only_copies
+from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update
+from pyswarm.manager.store.kinds import KIND_OF
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.networks import PROXY_NETWORK_ID
+from pyswarm.proto.model.object_union import Object
+from pyswarm.proto.model.objects import (
+    STACK_LABEL,
+    VERSION_OF_LABEL,
+    Attachment,
+    ClusterImage,
+    Config,
+    Network,
+    Node,
+    Revision,
+    Scale,
+    Secret,
+    Service,
+    Stack,
+    Task,
+    VolumeHome,
+)
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.volumes import ManagedVolume
+
+_ASK_ADMIN: Final = "Ask an admin. `pyswarm whoami` shows your role and scope."
+
+
+class PlanCheck:
+    """The rules for the changes of one plan, for a user who is not an admin."""
+
+    def __init__(self, rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> None:
+        self._rights = rights
+        self._snapshot = snapshot
+        self._changes = changes
+        created = (change.object for change in changes if isinstance(change, Create))
+        created_ids = {obj.id for obj in created if isinstance(obj, Secret | Config | Network)}
+        self._services = ServiceRules(rights, snapshot, created_ids)
+        self._owned_versions: dict[tuple[str, str], bool] = {}
+        self._is_reserved_stack = cache(partial(is_reserved_stack, snapshot))
+
+    def refusals(self, change: Change) -> Iterator[Refusal]:
+        if isinstance(change, Expect):
+            return
+        if isinstance(change, Delete):
+            new, kind, id = None, change.kind, change.id
+        else:
+            new, kind, id = change.object, KIND_OF[type(change.object)].name, change.object.id
+        old = self._snapshot.get(kind, id)
+        if self._rights.role < UserRole.OPERATOR:
+            yield Refusal("", "", "", "a viewer may not change anything", _ASK_ADMIN)
+        elif old is None and not isinstance(change, Create):
+            return  # it was removed meanwhile, so the store rejects an update, and a delete does nothing
+        elif _is_route_side_effect(old, new):
+            return
+        elif isinstance(old, Labelled) and self._rights.scope is not None and not self._rights.scope.owns(old):
+            yield Refusal("", "", "", f"this would change a {kind} outside your stacks", _ASK_ADMIN)
+        else:
+            yield from self._refusals_by_kind(kind, old, new)
+
+    def _refusals_by_kind(self, kind: str, old: Object | None, new: Object | None) -> Iterator[Refusal]:
+        match old, new:
+            case (Service() | None) as before, Service() as after:
+                yield from self.membership_refusals(before, after)
+                yield from self._services.write_refusals(before, after)
+            case Service() as before, None:
+                yield from self._services.change_refusals(before)
+            case None, Revision() as after if self._is_revision_of_written_service(after):
+                pass
+            case ((Scale() | None), Scale() as after) if self._is_scale_of_written_service(after):
+                pass
+            case Scale() as before, None if self._is_scale_of_written_service(before):
+                pass
+            case Task() as before, Task() as after if replace(after, move=before.move) == before:
+                yield from self._move_refusals(after)
+            case (Secret() | Config() | None) as before, (Secret() | Config()) as after:
+                yield from self.membership_refusals(before, after)
+                yield from self._payload_refusals(before, after)
+            case (Secret() | Config()) as before, None:
+                yield from self._payload_refusals(before)
+            case None, Network() as after:
+                yield from self.membership_refusals(None, after)
+                yield from network_refusals(self._rights, self._snapshot, after.spec)
+            case Network() as before, Network() as after if replace(after, is_going=before.is_going) == before:
+                pass
+            case Network(), None:
+                pass
+            case Attachment() as before, None if ("network", before.network_id) in self._deleted:
+                pass
+            case (Stack() | None) as before, Stack() as after if self._rights.has_stack(after.id):
+                yield from self._stack_network_refusals(before, after)
+            case Stack() as before, None if self._rights.has_stack(before.id):
+                pass
+            case VolumeHome() as before, None if self._is_orphaned(before):
+                pass
+            case (_, ManagedVolume() as volume) | (ManagedVolume() as volume, None) if self._is_from_mounts(
+                volume.id, new
+            ):
+                pass
+            case (VolumeHome() | ManagedVolume()) as before, _ if self._forgets_own_volume(before, new):
+                pass
+            case ((ClusterImage() | None), ClusterImage() as image) | (ClusterImage() as image, None):
+                yield from self._image_refusals(image, is_removed=new is None)
+            case Node() as before, Node() as after:
+                yield from self._node_refusals(before, after)
+            case _:
+                yield Refusal("", "", "", f"this change to a {kind} needs an admin", _ASK_ADMIN)
+
+    def membership_refusals(self, old: Labelled | None, new: Labelled) -> Iterator[Refusal]:
+        """Yield the refusals for an object's name and stack label."""
+        scope, stack, kind, name = self._rights.scope, stack_of(new), KIND_OF[type(new)].name, new.spec.name
+        base = new.spec.labels.get(VERSION_OF_LABEL, "") if isinstance(new, Secret | Config) else ""
+        if scope is not None and base and not self._owns_versions(kind, base):
+            message = f"{kind} {base} was not found in your stacks"
+            yield Refusal(kind, name, "labels", message, f"Remove the label {VERSION_OF_LABEL}.")
+        if old is not None and stack_of(old) == stack:
+            return
+        if scope is not None and not scope.has_stack(stack):
+            problem = f"stack {stack} is not one of yours" if stack else "it belongs to no stack"
+            remedy = f"Deploy it in one of your stacks ({', '.join(scope.stacks)}), or label it {STACK_LABEL}=STACK."
+            yield Refusal(kind, name, "labels", problem, remedy)
+        elif scope is not None and not name.startswith((f"{stack}_", *([f"{base}."] if base else []))):
+            yield Refusal(kind, name, "name", f"it must start with {stack}_", "Rename it, or leave `name:` out.")
+        elif stack and self._snapshot.stack(stack) is None and self._is_reserved_stack(stack):
+            message = f"the names of stack {stack} would overlap those of a user's scope"
+            yield Refusal(kind, name, "labels", message, "Choose a stack name without an underscore.")
+
+    def _owns_versions(self, kind: str, base: str) -> bool:
+        """Whether the caller owns all versions of a secret or config. A new version replaces them everywhere."""
+        assert self._rights.scope is not None
+        if (is_owned := self._owned_versions.get((kind, base))) is None:
+            versions = self._snapshot.secrets_named(base) if kind == "secret" else self._snapshot.configs_named(base)
+            is_owned = all(map(self._rights.scope.owns, versions)) if versions else self._rights.scope.has_name(base)
+            self._owned_versions[kind, base] = is_owned
+        return is_owned
+
+    def _payload_refusals(self, *payloads: Payload | None) -> Iterator[Refusal]:
+        for payload in payloads:
+            if payload is not None:
+                yield from self._services.payload_refusals(payload)
+
+    def _stack_network_refusals(self, old: Stack | None, new: Stack) -> Iterator[Refusal]:
+        """Check a stack's recorded specs for existing networks, which a deploy does not apply.
+
+        Such a spec would still take effect if the network were removed and an admin rolled the stack back.
+        """
+        recorded = (*old.networks, *old.previous_networks) if old is not None else ()
+        for spec in new.networks:
+            existing = self._snapshot.named(Network, spec.name)
+            if existing is not None and spec not in recorded:
+                granted = set(network_refusals(self._rights, self._snapshot, existing.spec))
+                yield from (r for r in network_refusals(self._rights, self._snapshot, spec) if r not in granted)
+
+    def _image_refusals(self, image: ClusterImage, *, is_removed: bool) -> Iterator[Refusal]:
+        if not is_removed and not image.former_since:
+            yield from images.write_refusals(
+                self._rights, self._snapshot, self._services, name=image.name, stack=image.stack
+            )
+        elif not (image.stack and self._rights.has_stack(image.stack)):
+            yield Refusal("image", image.name, "", "an admin or another stack has stored this image", _ASK_ADMIN)
+
+    def _move_refusals(self, task: Task) -> Iterator[Refusal]:
+        service = self._snapshot.service(task.service_id)
+        if service is None or not self._rights.can_see(service):
+            yield Refusal("", "", "", "this would move a task outside your stacks", _ASK_ADMIN)
+        else:
+            yield from self._services.change_refusals(service)
+
+    def _node_refusals(self, old: Node, new: Node) -> Iterator[Refusal]:
+        name = old.description.hostname or old.id
+        spec = replace(
+            new.spec, availability=old.spec.availability, drain_timeout_seconds=old.spec.drain_timeout_seconds
+        )
+        if self._rights.scope is not None:
+            yield Refusal("node", name, "", "a user who is limited to stacks may not change nodes", _ASK_ADMIN)
+        elif replace(new, spec=spec, availability_since=old.availability_since) != old:
+            message = "an operator may change its availability; its role, name and labels need an admin"
+            yield Refusal("node", name, "", message, _ASK_ADMIN)
+
+    def _is_revision_of_written_service(self, revision: Revision) -> bool:
+        service = self._written_services.get(revision.service_id)
+        return service is not None and replace(revision, created_at=0.0, updated_at=0.0) == revision_for(service)
+
+    def _is_scale_of_written_service(self, scale: Scale) -> bool:
+        """Whoever may write a service may scale it, and that write is checked by its own rule."""
+        return scale.id in self._written_services or ("service", scale.id) in self._deleted
+
+    def _is_from_mounts(self, volume_id: str, new: Object | None) -> bool:
+        """Whether a volume's change follows from the mounts of a service in this plan, which is checked separately."""
+        if not isinstance(new, ManagedVolume):
+            old = self._snapshot.find(ManagedVolume, volume_id)
+            return old is not None and not is_created(old) and old.name in self._mounted_volumes
+        return new.name in self._mounted_volumes
+
+    @cached_property
+    def _mounted_volumes(self) -> set[str]:
+        return {name for s in self._written_services.values() for name, _ in named_mounts(self._snapshot, s)}
+
+    def _forgets_own_volume(self, old: VolumeHome | ManagedVolume, new: Object | None) -> bool:
+        """Whether a change only drops the records of removed `local` volumes that the caller's stacks own."""
+        if isinstance(old, ManagedVolume):
+            is_forgotten = new == only_copies(old) if old.copies else new is None
+            names = {old.name} if old.cluster is None and is_forgotten else set()
+        else:
+            remaining = set(new.volumes if isinstance(new, VolumeHome) else ())
+            names = set(old.volumes) - remaining if remaining.issubset(old.volumes) else set()
+        scope = self._rights.scope
+        return bool(names) and (scope is None or all(scope.has_volume(self._snapshot, name) for name in names))
+
+    def _is_orphaned(self, location: VolumeHome) -> bool:
+        """Whether the location's service is gone. Removing any service also prunes the oldest such locations."""
+        service = self._snapshot.service_by_name(location.id.rpartition(".")[0])
+        return service is None or ("service", service.id) in self._deleted
+
+    @cached_property
+    def _written_services(self) -> dict[str, Service]:
+        written = (change.object for change in self._changes if isinstance(change, Create | Update))
+        return {obj.id: obj for obj in written if isinstance(obj, Service)}
+
+    @cached_property
+    def _deleted(self) -> set[tuple[str, str]]:
+        return {(change.kind, change.id) for change in self._changes if isinstance(change, Delete)}
+
+
+def _is_route_side_effect(old: Object | None, new: Object | None) -> bool:
+    """Whether a change is a side effect of routes: creating the proxy's network, or removing the proxy."""
+    if isinstance(new, Network):
+        return new.id == PROXY_NETWORK_ID and not new.is_going
+    return new is None and isinstance(old, Service) and is_managed(old.spec)

@@ -1,0 +1,123 @@
+"""Explain cluster volumes for `why` and `stack plan`, by running the leader's own decision functions (pure)."""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies
+from pyswarm.manager.api.explain.volume_waits import TASKS_MAX, volume_node_groups
+from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
+from pyswarm.manager.core.scheduler.cluster_placement import ClusterPlacement, VolumeWait
+from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_of, failed_operations, is_created
+from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.volume_holds import hold_of
+from pyswarm.manager.core.scheduler.volume_locations import NAMES_MAX
+from pyswarm.manager.core.scheduler.volume_placement import VolumeNode
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.volumes.automatic_moves import move_reason, plan_automatic_moves
+from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
+from pyswarm.manager.features.volumes.data_sources import is_unusable, recovery_steps
+from pyswarm.manager.features.volumes.provisioning import plan_provisioning
+from pyswarm.manager.features.volumes.records import record_for
+from pyswarm.manager.features.volumes.sets import nodes_with_volume
+from pyswarm.manager.hidden_names import mask_volume_error
+from pyswarm.manager.store.changes import Change, Create, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Revision, Task
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
+
+
+class VolumeExplanation(NamedTuple):
+    facts: list[str]
+    groups: tuple[NodeGroup, ...]
+    advice: tuple[str, ...]
+
+
+def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Sequence[Task]) -> VolumeExplanation:
+    """Explain where the volumes of the live tasks are, and what the pending tasks are waiting for."""
+    sample = sorted((task for task in tasks if task.is_live), key=lambda task: (task.state, task.slot))[:TASKS_MAX]
+    nodes = ClusterNodes(snapshot)
+    facts = [fact for volume in _volumes_of(snapshot, sample) for fact in _facts(snapshot, nodes, volume)]
+    waiting = [task for task in sample if task.state is TaskState.PENDING]
+    if not waiting:
+        return VolumeExplanation(facts, (), ())
+    table = NodeTable(snapshot)
+    placement = ClusterPlacement(snapshot, revision, table, affinity_filter_for(snapshot, revision, table))
+    waits = [wait for wait in map(placement.node_or_wait, waiting) if isinstance(wait, VolumeWait)]
+    advice = [step for wait in waits for step in _remedies(snapshot, wait)]
+    volumes = _volumes_of(snapshot, waiting)
+    groups: tuple[NodeGroup, ...] = ()
+    if not any(snapshot.ids_by(VolumeOperation, "volume", volume.name) for volume in volumes):
+        volume_nodes = [VolumeNode(volume.node_id) for volume in volumes if volume.node_id]
+        groups = (
+            volume_node_groups(snapshot, revision, volume_nodes) if volume_nodes else node_groups(snapshot, revision)
+        )
+    is_unusable_data = any(wait.unusable is not None for wait in waits)
+    if groups and not is_unusable_data and all(any(verdict.refusal for verdict in group.verdicts) for group in groups):
+        advice += remedies(snapshot, revision, groups)
+    return VolumeExplanation(facts, groups, tuple(dict.fromkeys(filter(None, advice))))
+
+
+def simulated_operations(snapshot: Snapshot, *, now: float, new_id: Callable[[], str]) -> list[Change]:
+    """Return the leader's next changes to cluster volumes, with creations and moves that succeed at once."""
+    changes = plan_provisioning(snapshot, now=now, new_id=new_id).changes
+    changes = changes or plan_automatic_moves(snapshot, now=now, new_id=new_id).changes
+    operations = [c.object for c in changes if isinstance(c, Create) and isinstance(c.object, VolumeOperation)]
+    results: list[Change] = []
+    for operation in operations:
+        for part in operation.volumes:
+            volume, node = find_cluster_volume(snapshot, part.name), snapshot.node(operation.destination_node_id)
+            if volume is not None and volume.cluster is not None and node is not None:
+                cluster = replace(volume.cluster, epoch=volume.cluster.epoch + 1)
+                results.append(Update(replace(volume, node_id=node.id, node_name=node_name(node), cluster=cluster)))
+    return results or list(changes)
+
+
+def _remedies(snapshot: Snapshot, wait: VolumeWait) -> Sequence[str]:
+    if wait.unusable is not None:
+        return recovery_steps(snapshot, wait.unusable)
+    if wait.apart is None:
+        return (wait.remedy,)
+    name, destination = wait.apart
+    records = (record_for(snapshot, name, id, node) for id, node in nodes_with_volume(snapshot, name).items())
+    if (unusable := next((record for record in records if is_unusable(snapshot, record)), None)) is not None:
+        return recovery_steps(snapshot, unusable)
+    return (f"Run `pyswarm volume move {name} --to {destination}`.",)
+
+
+def _volumes_of(snapshot: Snapshot, tasks: Sequence[Task]) -> list[ManagedVolume]:
+    names = dict.fromkeys(name for task in tasks for name in cluster_volumes_of(snapshot, task))
+    return list(filter(None, (find_cluster_volume(snapshot, name) for name in names)))
+
+
+def _facts(snapshot: Snapshot, nodes: ClusterNodes, volume: ManagedVolume) -> Iterator[str]:
+    subject, node = f"cluster volume {volume.name}", snapshot.node(volume.node_id)
+    operations = snapshot.found_by(VolumeOperation, "volume", volume.name)
+    if is_created(volume):
+        yield f"{subject} is on node {volume.node_name}"
+    for operation in operations:
+        if operation.holds_tasks or operation.kind is OperationKind.MOVE:
+            yield f"{subject} {hold_of(snapshot, operation, volume.name).activity}"
+    volumes = [record for record in nodes.records_of_set(volume.name) if record.node_id == volume.node_id]
+    if operations:
+        return
+    if not volume.node_id:
+        yield f"{subject} has no node yet{_obstacles(snapshot, nodes, volumes)}"
+    elif node is not None and not is_lost(node) and (reason := move_reason(snapshot, nodes, node, volumes)):
+        obstacles = _obstacles(snapshot, nodes, volumes) or ", when other moves and its service's other tasks allow it"
+        yield f"{subject} is to be moved ({reason}){obstacles}"
+    if failures := failed_operations(snapshot, OperationKind.MOVE).get(volume.id):
+        yield f"the last move of {subject} failed: {mask_volume_error(failures[-1].error)}"
+
+
+def _obstacles(snapshot: Snapshot, nodes: ClusterNodes, volumes: Sequence[ManagedVolume]) -> str:
+    if nodes.choose(volumes) is not None:
+        return ""
+    others: Iterator[Node] = (node for node in snapshot.nodes() if node.id != volumes[0].node_id)
+    reasons = "; ".join(nodes.refusal(volumes, node) for node in islice(others, NAMES_MAX))
+    return f", and no node can take it: {reasons or 'there is no other node'}"

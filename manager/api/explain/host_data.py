@@ -1,0 +1,74 @@
+"""Warn when a replica leaves the data in its host paths behind: before an update, and afterwards in `why` (pure)."""
+
+from collections.abc import Iterator
+from functools import cached_property
+
+from pyswarm.common.rules.host_data import movable_host_paths
+from pyswarm.manager.api.explain.volume_waits import TASKS_MAX
+from pyswarm.manager.core.scheduler.filters import READY, refusal
+from pyswarm.manager.core.scheduler.host_data import HostData, HostDataLocations
+from pyswarm.manager.core.scheduler.node_info import holds_resources
+from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.volume_locations import name_list
+from pyswarm.manager.core.scheduler.volume_placement import unready_state
+from pyswarm.manager.core.scheduler.volume_relocation import data_node
+from pyswarm.manager.features.volumes.copies import name_of_node
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Revision, Service
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import UpdateOrder
+
+
+class HostPathWarnings:
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+
+    def of(self, spec: ServiceSpec) -> Iterator[str]:
+        """Yield a warning for each node that has data of the service but would reject its next task."""
+        if not movable_host_paths(spec):
+            return
+        deployed = self._snapshot.service_by_name(spec.name)
+        service_id, ports = ("", ()) if deployed is None else (deployed.id, deployed.ports)
+        locations = HostDataLocations(self._snapshot, service_id, spec)
+        revision = Revision("", service_id=service_id, task_template=spec.task_template, ports=ports)
+        slots = sorted(locations.of_last_tasks) or range(1, (spec.replicas_max or 1) + 1)
+        for data in filter(None, map(locations.of, slots[:TASKS_MAX])):
+            if state := self._obstacle(spec, revision, data):
+                yield (
+                    f"service {spec.name}: host path {name_list(data.paths)} was written on node "
+                    f"{name_of_node(self._snapshot, data.node_id)}, which {state}. The next task starts on another "
+                    "node, with the files that are there. Unless the nodes share that path, copy the data while the "
+                    "service is scaled to 0. A rollback does not move the task back; a constraint does."
+                )
+
+    def _obstacle(self, spec: ServiceSpec, revision: Revision, data: HostData) -> str:
+        if (node := data_node(self._snapshot, data.node_id)) is None:
+            return "was removed"
+        table, last = self._table, data.last
+        stops_first = spec.update_config.order is not UpdateOrder.START_FIRST
+        old = self._snapshot.revision_of(last) if last is not None and holds_resources(last) and stops_first else None
+        if last is None or old is None or last.node_id != node.id:
+            reason = refusal(table.infos[node.id], revision, is_bound_to_node=True)
+        else:
+            table.take_off_node(last, old)
+            reason = refusal(table.infos[node.id], revision, is_bound_to_node=True)
+            table.put_back(last, old)
+        return unready_state(node) if reason == READY[0] else reason and f"does not take it ({reason})"
+
+    @cached_property
+    def _table(self) -> NodeTable:
+        table = NodeTable(self._snapshot)
+        table.read_cluster_images(self._snapshot)
+        return table
+
+
+def host_path_facts(snapshot: Snapshot, service: Service) -> list[str]:
+    """List the replicas that have moved to another node, for as long as the task history records the move."""
+    locations = HostDataLocations(snapshot, service.id, service.spec)
+    writes = locations.writes() if locations.paths else ()
+    left_behind = {slot: data for slot, data in writes if data.node_id != locations.of_last_tasks[slot].node_id}
+    return [
+        f"slot {slot} has moved to node {name_of_node(snapshot, locations.of_last_tasks[slot].node_id)}; what it "
+        f"wrote to host path {name_list(data.paths)} before is on node {name_of_node(snapshot, data.node_id)}"
+        for slot, data in sorted(left_behind.items())[:TASKS_MAX]
+    ]

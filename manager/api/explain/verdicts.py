@@ -1,0 +1,265 @@
+"""Every scheduler filter's verdict on every node for a task, grouped by equal verdicts, with remedies (pure).
+
+This serves `why`, and walks over all nodes and all tasks, which scheduling never does. It calls the scheduler's own
+filters (filters.py), so an explanation cannot differ from the real decision.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct
+
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, required_features
+from pyswarm.common.rules.constraints import matches
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.silent_nodes import SILENT_REMEDY, is_silent
+from pyswarm.common.specs.cluster_volumes import INSTALL_REMEDY
+from pyswarm.common.specs.constraint import parse_constraint
+from pyswarm.common.specs.privileges import remedy_for, task_privileges
+from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter, affinity_filter_for
+from pyswarm.manager.core.scheduler.filters import (
+    AFFINITY,
+    AGENT_VERSION,
+    ALL,
+    CONDITIONS,
+    CONSTRAINTS,
+    HOST_PORT,
+    MAX_REPLICAS,
+    NETWORKS,
+    PLATFORM,
+    PRIVILEGES,
+    READY,
+    RESOURCES,
+    condition_type,
+    features_lacking,
+    missing_resources,
+    network_refusal,
+    privileges_refusal,
+)
+from pyswarm.manager.core.scheduler.node_info import NodeInfo, host_ports
+from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.single_node import single_node_remedy
+from pyswarm.manager.core.scheduler.writers import exclusive_mount_remedy
+from pyswarm.manager.core.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, TOO_OLD
+from pyswarm.manager.core.tasks.node_support import CLUSTER_IMAGES, is_fixed_by_upgrade
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.objects import Node, Revision
+from pyswarm.proto.model.resources import WINDOWS, platform_text
+from pyswarm.proto.model.spec import reservations_of
+from pyswarm.proto.model.states import Availability
+
+NAMES: Mapping[str, str] = {
+    READY[0]: "ready",
+    RESOURCES[0]: "resources",
+    CONSTRAINTS[0]: "constraints",
+    PLATFORM[0]: "platform",
+    NETWORKS[0]: "networks",
+    PRIVILEGES[0]: "allowance",
+    AGENT_VERSION[0]: "agent version",
+    HOST_PORT[0]: "host port",
+    MAX_REPLICAS[0]: "max replicas",
+    CONDITIONS[0]: "conditions",
+    AFFINITY: "affinity",
+}
+"""The filters' display names, in evaluation order."""
+
+EXCLUSIVE_MOUNT = "exclusive mount"
+SINGLE_NODE = "single-node volume"
+FEATURES = "features"
+"""The display name of the agent version filter when upgrading the node would not help."""
+
+
+class Verdict(Struct, frozen=True):
+    """One filter's verdict. `refusal` is the reason for rejecting the node, or "" if the filter accepts it."""
+
+    filter: str
+    refusal: str = ""
+
+
+class NodeGroup(Struct, frozen=True):
+    """Nodes on which all filters have the same verdicts."""
+
+    nodes: tuple[str, ...]
+    verdicts: tuple[Verdict, ...]
+
+    @property
+    def refusals(self) -> int:
+        return sum(bool(verdict.refusal) for verdict in self.verdicts)
+
+
+def node_groups(snapshot: Snapshot, revision: Revision) -> tuple[NodeGroup, ...]:
+    """Return the verdicts on every node for one more task of a revision, the groups with the fewest refusals first."""
+    table = NodeTable(snapshot)
+    affinity_filter = affinity_filter_for(snapshot, revision, table)
+    nodes_by_verdicts: dict[tuple[Verdict, ...], list[str]] = {}
+    for info in table.infos.values():
+        nodes_by_verdicts.setdefault(verdicts_on(info, revision, affinity_filter), []).append(node_name(info.node))
+    groups = [NodeGroup(tuple(sorted(nodes)), verdicts) for verdicts, nodes in nodes_by_verdicts.items()]
+    return tuple(sorted(groups, key=lambda group: (group.refusals, -len(group.nodes), group.nodes)))
+
+
+def remedies(snapshot: Snapshot, revision: Revision, groups: Sequence[NodeGroup]) -> tuple[str, ...]:
+    """Return remedies for the nodes that the fewest filters reject, one for each such filter."""
+    if not groups:
+        return ("Join a node to the cluster: `pyswarm join-token worker` prints the command.",)
+    if not groups[0].refusals:
+        return ()
+    by_name = {node_name(node): node for node in snapshot.nodes()}
+    nearest = [group for group in groups if group.refusals == groups[0].refusals]
+    advice = [
+        _remedy(verdict, revision, by_name[group.nodes[0]])
+        for group in nearest
+        for verdict in group.verdicts
+        if verdict.refusal
+    ]
+    return tuple(dict.fromkeys(advice))
+
+
+def verdicts_on(
+    info: NodeInfo, revision: Revision, affinity_filter: RevisionAffinityFilter | None
+) -> tuple[Verdict, ...]:
+    verdicts = [
+        Verdict(
+            _filter_name(reason, info, revision),
+            "" if admits(info, revision) else _refusal_text(reason, info, revision),
+        )
+        for reason, admits in ALL
+        if reason != NETWORKS[0] or revision.task_template.networks
+        if reason != PRIVILEGES[0] or task_privileges(revision.task_template)
+        if reason != AGENT_VERSION[0] or required_features(revision) or info.node.description.runtime
+    ]
+    breaks_affinity = affinity_filter is not None and not affinity_filter.meets_affinities(info)
+    if affinity_filter is not None and affinity_filter.exclusive is not None:
+        verdicts.append(Verdict(EXCLUSIVE_MOUNT, affinity_filter.exclusive.refusal(info)))
+    if affinity_filter is not None and affinity_filter.single_node is not None:
+        verdicts.append(Verdict(SINGLE_NODE, affinity_filter.single_node.refusal(info)))
+    affinities = ", ".join(revision.task_template.placement.affinities) or "anti-affinity of other services"
+    return (*verdicts, Verdict(NAMES[AFFINITY], affinities if breaks_affinity else ""))
+
+
+def _filter_name(reason: str, info: NodeInfo, revision: Revision) -> str:
+    if reason == AGENT_VERSION[0] and not is_fixed_by_upgrade(info.node, features_lacking(info, revision)):
+        return FEATURES
+    return NAMES[reason]
+
+
+def _refusal_text(reason: str, info: NodeInfo, revision: Revision) -> str:
+    node, template = info.node, revision.task_template
+    if reason == READY[0]:
+        return node.status.state.name.lower() if is_lost(node) else _availability(node)
+    if reason == RESOURCES[0]:
+        return f"too little {', '.join(missing_resources(info, reservations_of(template)))}"
+    if reason == CONSTRAINTS[0]:
+        return ", ".join(_unmet_constraints(node, revision))
+    if reason == PLATFORM[0]:
+        return f"is {node.description.platform.os}/{node.description.platform.architecture}"
+    if reason == NETWORKS[0]:
+        return network_refusal(info, revision)
+    if reason == PRIVILEGES[0]:
+        return privileges_refusal(info, revision)
+    if reason == AGENT_VERSION[0]:
+        return f"lacks {', '.join(features_lacking(info, revision))}"
+    if reason == CONDITIONS[0]:
+        return condition_type(info, revision)
+    if reason == HOST_PORT[0]:
+        taken = sorted(port for port in host_ports(revision.ports) if info.uses(port))
+        return ", ".join(f"{number}/{protocol} is taken" for number, protocol in taken)
+    return f"has {template.placement.max_replicas} already"
+
+
+def _unmet_constraints(node: Node, revision: Revision) -> list[str]:
+    constraints = revision.task_template.placement.constraints
+    return [text for text in constraints if not matches(node, parse_constraint(text))]
+
+
+def _availability(node: Node) -> str:
+    if node.spec.availability is Availability.ACTIVE:
+        return node.status.state.name.lower()
+    return node.spec.availability.name.lower()
+
+
+def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
+    name, service = node_name(node), revision.service_name
+    if verdict.filter == NAMES[READY[0]]:
+        if is_lost(node):
+            return f"Bring node {name} back, or replace it."
+        if is_silent(node):
+            return SILENT_REMEDY
+        return f"Let node {name} take tasks: `pyswarm node update --availability active {name}`."
+    if verdict.filter == NAMES[RESOURCES[0]]:
+        return (
+            f"Free up resources on {name} ({verdict.refusal}), add a node, or reserve less: "
+            f"`pyswarm service update {service}`."
+        )
+    if verdict.filter == NAMES[CONSTRAINTS[0]]:
+        return _constraint_remedy(verdict.refusal.split(", ")[0], name, service)
+    if verdict.filter == NAMES[PLATFORM[0]]:
+        return _platform_remedy(revision, node)
+    if verdict.filter == FEATURES and CLUSTER_VOLUMES in verdict.refusal:
+        return f"Node {name} cannot have cluster volumes. {INSTALL_REMEDY}"
+    if verdict.filter == FEATURES:
+        return _features_remedy(verdict.refusal, name)
+    if verdict.filter == NAMES[NETWORKS[0]]:
+        return _network_remedy(verdict.refusal, name)
+    if verdict.filter == NAMES[PRIVILEGES[0]]:
+        return remedy_for(task_privileges(revision.task_template), node.description, name)
+    if verdict.filter == NAMES[CONDITIONS[0]]:
+        return next(condition_remedy(node, item) for item in node.status.conditions if item.type == verdict.refusal)
+    if verdict.filter == NAMES[AGENT_VERSION[0]]:
+        return f"Upgrade node {name} and restart its pyswarmd: its agent {verdict.refusal}."
+    if verdict.filter == SINGLE_NODE:
+        return single_node_remedy(verdict.refusal, name)
+    if verdict.filter == EXCLUSIVE_MOUNT:
+        return exclusive_mount_remedy(verdict.refusal, name)
+    if verdict.filter == NAMES[HOST_PORT[0]]:
+        return f"Publish another port, or free it on {name}: {verdict.refusal}."
+    if verdict.filter == NAMES[MAX_REPLICAS[0]]:
+        return f"Add a node, or allow more: `pyswarm service update --replicas-max-per-node N {service}`."
+    return f"Change its affinity rules: `pyswarm service update --affinity-rm … {service}`."
+
+
+def condition_remedy(node: Node, condition: NodeCondition) -> str:
+    return f"On node {node_name(node)}, {condition.message.rstrip('.')}. {condition.remedy}".rstrip()
+
+
+def _platform_remedy(revision: Revision, node: Node) -> str:
+    name, platform = node_name(node), node.description.platform
+    if platforms := revision.task_template.placement.platforms:
+        return (
+            f"Add a node that the image runs on ({', '.join(map(platform_text, platforms))}); "
+            f"{name} is {platform.os}/{platform.architecture}."
+        )
+    return (
+        f"Add a Linux node, or if the image is for Windows like {name}, say so: "
+        f"`pyswarm service update --constraint-add node.platform.os=={WINDOWS} {revision.service_name}`."
+    )
+
+
+def _features_remedy(refusal: str, node: str) -> str:
+    other = "push the image to a registry" if refusal == f"lacks {CLUSTER_IMAGES}" else "remove those settings"
+    return f"Node {node} {refusal}: add a node with such support, or {other}."
+
+
+def _network_remedy(refusal: str, node: str) -> str:
+    if refusal == ENGINE_NO_OVERLAY:
+        return (
+            f"To run on {node}, which uses Docker Engine, take the service off its networks and publish its ports. "
+            "In a stack file, write `network_mode: bridge`; for `docker stack deploy`, which ignores that key, "
+            "`networks: [bridge]`, with `bridge: {external: true}` under the top-level networks."
+        )
+    if refusal == TOO_OLD:
+        return f"Upgrade node {node}: it takes tasks with networks once its pyswarmd has been restarted."
+    if refusal == NO_ENCRYPTION:
+        return f"Give node {node} a kernel with WireGuard (Linux 5.6 or later), and restart its pyswarmd."
+    return f"Install what node {node} lacks, and restart its pyswarmd: {refusal}."
+
+
+def _constraint_remedy(text: str, node: str, service: str) -> str:
+    constraint = parse_constraint(text)
+    drop = f"`pyswarm service update --constraint-rm '{text}' {service}`"
+    if constraint.key.startswith("node.labels.") and constraint.is_equal:
+        return (
+            f"Label a node: `pyswarm node update --label-add {constraint.label}={constraint.value} {node}`, or {drop}."
+        )
+    return f"Add a node with {text}, or drop the constraint: {drop}."

@@ -1,0 +1,109 @@
+"""Remedies for tasks that wait for the node that has their volumes (pure).
+
+These tasks cannot run on any other node, so what other nodes would need is not reported.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.task_waits import lost_volumes, waits_for_volume_operation
+from pyswarm.common.specs.volume_options import single_node_volumes
+from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies
+from pyswarm.manager.core.scheduler.volume_holds import start_holds
+from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations
+from pyswarm.manager.core.scheduler.volume_placement import (
+    Destination,
+    VolumeNode,
+    awaited_destination,
+    awaited_volume_nodes_of,
+    merge_by_node,
+    move_command,
+)
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Revision, Task
+
+TASKS_MAX = 20
+"""How many tasks of a service are examined. The others seldom wait for a different reason."""
+
+
+def awaited_volume_nodes(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[VolumeNode, ...]:
+    """Return the nodes that `tasks` wait for because their data is there."""
+    sample, locations = islice(tasks, TASKS_MAX), VolumeLocations(snapshot)
+    by_node = merge_by_node(node for task in sample for node in awaited_volume_nodes_of(snapshot, task, locations))
+    return tuple(by_node[id] for id in sorted(by_node))
+
+
+def operation_remedies(snapshot: Snapshot, revision: Revision, tasks: Iterable[Task]) -> tuple[str, ...]:
+    """Return what can be done about the volume operations that `tasks` wait for; nothing if they wait for none."""
+    held = islice(filter(waits_for_volume_operation, tasks), TASKS_MAX)
+    volumes = sorted({hold.volume for task in held for hold in start_holds(snapshot, revision, task.slot)})
+    return tuple(
+        f"It starts when the operation on volume {volume} has ended. Follow it with `pyswarm volume history {volume}`, "
+        f"or stop it with `pyswarm volume cancel {volume}`."
+        for volume in volumes
+    )
+
+
+def single_node_remedies(snapshot: Snapshot, revision: Revision, tasks: Sequence[Task]) -> tuple[str, ...]:
+    """Return what can be done if `tasks` wait because their single-node volumes are on several nodes."""
+    if not tasks or not single_node_volumes(revision.task_template):
+        return ()
+    return split_remedies(snapshot, awaited_destination(snapshot, tasks[0], VolumeLocations(snapshot)))
+
+
+def split_remedies(snapshot: Snapshot, destination: Destination) -> tuple[str, ...]:
+    """Return the ways to bring a group's volumes together. Those on a lost node must be recovered first."""
+    if destination.duplicate:
+        return (
+            f"Choose the copy of volume {destination.duplicate} to use: give one of its services the constraint "
+            "node.hostname==NODE. The other copies stay on their nodes; `pyswarm volume ls --nodes` shows their sizes.",
+        )
+    if not destination.split or any(is_lost(snapshot.node(node.node_id)) for node in destination.volume_nodes):
+        return ()
+    first, *others = destination.volume_nodes
+    commands = ", ".join(f"`pyswarm volume move {node.volumes[0]} --to {first.name}`" for node in others)
+    return (f"Move the volumes to one node, which keeps their data: {commands}.",)
+
+
+def volume_node_groups(
+    snapshot: Snapshot, revision: Revision, volume_nodes: Iterable[VolumeNode]
+) -> tuple[NodeGroup, ...]:
+    """Return the filters' verdicts on these nodes only."""
+    names = {
+        node_name(node) for volume_node in volume_nodes if (node := snapshot.node(volume_node.node_id)) is not None
+    }
+    groups = [NodeGroup(tuple(n for n in g.nodes if n in names), g.verdicts) for g in node_groups(snapshot, revision)]
+    return tuple(group for group in groups if group.nodes)
+
+
+def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence[VolumeNode]) -> tuple[str, ...]:
+    """Return the ways to let the tasks reach their data, and the way to start them without it."""
+    service = revision.service_name
+    lost = [node for node in volume_nodes if is_lost(snapshot.node(node.node_id))]
+    present = [node for node in volume_nodes if node not in lost]
+    advice = [step for node in lost for step in volume_recovery_steps(snapshot, node)]
+    for group in volume_node_groups(snapshot, revision, present):
+        advice += remedies(snapshot, revision, (group,))
+    advice += [f"Move its volumes to another node, and it follows them: `{move_command(node)}`." for node in present]
+    advice.append(
+        "If that data is not needed, start the task elsewhere with empty volumes: "
+        f"`pyswarm service update --volume-policy empty {service}`."
+    )
+    return tuple(dict.fromkeys(advice))
+
+
+def volume_recovery_steps(snapshot: Snapshot, volume_node: VolumeNode) -> tuple[str, ...]:
+    """Return the ways to continue with each `local` volume whose data cannot be used, safest first."""
+    from pyswarm.manager.features.volumes.data_sources import recovery_steps  # most clusters never lose a volume
+    from pyswarm.manager.features.volumes.records import record_for
+
+    records = (record_for(snapshot, volume, volume_node.node_id, volume_node.name) for volume in volume_node.volumes)
+    return tuple(dict.fromkeys(step for record in records for step in recovery_steps(snapshot, record)))
+
+
+def lost_volume_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[str, ...]:
+    """Return what can be done about the volumes that the nodes of `tasks` no longer have."""
+    lost = (VolumeNode(task.node_id, volumes=(name,)) for task in tasks for name in lost_volumes(task))
+    return tuple(dict.fromkeys(s for node in islice(lost, TASKS_MAX) for s in volume_recovery_steps(snapshot, node)))

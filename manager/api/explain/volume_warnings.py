@@ -1,0 +1,377 @@
+"""Warn if the tasks of a new or updated service could write a volume concurrently or start without its data (pure).
+
+`service create`, `service update`, `stack deploy`, `stack plan` and Docker's API all get these texts through
+`ListUnmetNeeds`. The scheduler's own functions predict where a task would go.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
+from pyswarm.common.rules.mount_claims import (
+    EXCLUSIVE_MOUNTS,
+    Claim,
+    Scope,
+    claims_of,
+    cluster_claim,
+    has_exclusive_mount,
+    slot_values,
+)
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.cluster_volumes import INSTALL_REMEDY, cluster_mounts
+from pyswarm.common.specs.volume_options import single_node_volumes
+from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
+from pyswarm.manager.api.explain.anonymous_volumes import anonymous_volume_warnings
+from pyswarm.manager.api.explain.host_data import HostPathWarnings
+from pyswarm.manager.api.explain.volume_waits import split_remedies, volume_recovery_steps
+from pyswarm.manager.core.scheduler.single_node import VolumeGroups, groups_of
+from pyswarm.manager.core.scheduler.volume_locations import (
+    Evidence,
+    VolumeLocations,
+    local_volumes,
+    name_list,
+    volumes_of,
+)
+from pyswarm.manager.core.scheduler.volume_placement import (
+    Destination,
+    VolumeNode,
+    destination_of,
+    duplicate_text,
+    follows_other_services,
+    last_tasks_by_slot,
+    locations_text,
+)
+from pyswarm.manager.core.tasks.placement import is_lost, satisfies
+from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Revision, Service
+from pyswarm.proto.model.spec import ServiceSpec, mounts_of
+from pyswarm.proto.model.states import Availability, Concurrency, UpdateOrder, VolumePolicy
+
+_RISK = "which corrupts data that is made for one writer, such as a database's"
+_ADD_EXCLUSIVE = "add `exclusive` to the mount (`x-exclusive: true` in a stack file)"
+_START_EMPTY = (
+    "To start it without the data, set `deploy.volume_policy: empty` in its Compose or stack file "
+    "(for `service create` and `service update`, `--volume-policy empty`)."
+)
+
+_WRITERS_MAX = 50
+"""The most services compared for one volume, which bounds the cost if thousands share it."""
+
+
+def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[str]:
+    """Return the warnings for valid specs that are about to be written together."""
+    with_mounts = [spec for spec in specs if mounts_of(spec.task_template) and _concurrent_tasks(spec)]
+    writers, locations = _Writers(snapshot, specs), VolumeLocations(snapshot)
+    locations.groups = VolumeGroups(locations, specs)
+    host_paths = HostPathWarnings(snapshot)
+    warnings: list[str] = []
+    for spec in with_mounts:
+        # A volume has up to two claims, and the claim on its backing storage comes first.
+        by_label = {claim.label: claim for claim in reversed(_claims(spec))}
+        for claim in reversed(by_label.values()):
+            if claim.is_exclusive or claim.label not in _shared_on_purpose(spec):
+                warnings += _overlap_warnings(spec, claim)
+            else:
+                warnings += _start_first_warnings(spec, claim)
+        warnings += writers.warnings(spec)
+        warnings += _data_warnings(locations, spec)
+        warnings += host_paths.of(spec)
+        warnings += _cluster_warnings(locations, spec)
+        warnings += _agent_warnings(locations, spec)
+        warnings += anonymous_volume_warnings(snapshot, spec)
+    return list(dict.fromkeys(warnings))
+
+
+def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
+    """Yield a warning for each way in which tasks of one service could write the storage concurrently."""
+    placeholders = fields_used(claim.key)
+    if placeholders & {".Task.ID", ".Task.Name"}:
+        return
+    service, is_shared = f"service {spec.name}", claim.scope is Scope.CLUSTER
+    is_one_per_node = spec.mode.is_per_node or spec.task_template.placement.max_replicas == 1
+    has_several = _concurrent_tasks(spec) > 1 and placeholders.isdisjoint(SLOT_PLACEHOLDERS)
+    if claim.is_exclusive:
+        if has_several and not spec.mode.is_job and (is_shared or not is_one_per_node):
+            limit = "in the whole cluster" if is_shared else "on each node"
+            yield (
+                f"{service}: {claim.label} is exclusive, so only one task runs {limit} and the others wait. "
+                "To give each replica its own, put {{.Task.Slot}} into the source."
+            )
+        return
+    yield from _start_first_warnings(spec, claim)
+    if spec.schedule is not None and spec.schedule.concurrency is Concurrency.ALLOW:
+        yield (
+            f"{service}: runs that overlap both write {claim.label}, {_RISK}. "
+            f"Set the schedule's concurrency to forbid, or {_ADD_EXCLUSIVE}."
+        )
+    if has_several and (is_shared or not is_one_per_node):
+        yield (
+            f"{service}: its tasks {'on all nodes' if is_shared else 'that share a node'} write {claim.label} at the "
+            f"same time, {_RISK}. Mount it read-only, put {{{{.Task.Slot}}}} into the source, or {_ADD_EXCLUSIVE}."
+        )
+    elif is_shared and not spec.mode.is_per_node:
+        yield (
+            f"{service}: if its node is cut off, the replacement task starts while the old one still writes "
+            f"{claim.label}, {_RISK}. To wait for the old task instead, {_ADD_EXCLUSIVE}."
+        )
+
+
+def _start_first_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
+    if changes := _start_first_changes(spec):
+        yield (
+            f"service {spec.name}: during a start-first {' or '.join(changes)} the old and the new task both write "
+            f"{claim.label}, {_RISK}. Use the order stop-first, or {_ADD_EXCLUSIVE}."
+        )
+
+
+def _shared_on_purpose(spec: ServiceSpec) -> set[str]:
+    """Return the labels of the single-node volumes, whose purpose is that several tasks use one directory."""
+    return {claim.label for claim in claims_of([m for m in mounts_of(spec.task_template) if m.single_node], {})}
+
+
+def _start_first_changes(spec: ServiceSpec) -> list[str]:
+    if spec.mode.is_job or has_exclusive_mount(spec.task_template):
+        return []
+    orders = {
+        "update": spec.update_config.order,
+        "rollback": spec.rollback_config.order,
+        "move": spec.move_config.order,
+    }
+    return [change for change, order in orders.items() if order is UpdateOrder.START_FIRST]
+
+
+class _Writers:
+    """The services that will write each storage once `specs` are written."""
+
+    def __init__(self, snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> None:
+        self._snapshot = snapshot
+        self._names = {spec.name for spec in specs}
+        self._planned: defaultdict[str, list[ServiceSpec]] = defaultdict(list)
+        for spec in specs:
+            for key in dict.fromkeys(claim.key for claim in _claims(spec)):
+                self._planned[key].append(spec)
+        self._cache: dict[str, list[tuple[str, Claim]]] = {}
+        self._reported: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+        """By storage and consequence, the services that a warning has covered."""
+
+    def warnings(self, spec: ServiceSpec) -> Iterator[str]:
+        """Services that write the same storage with the same consequence get one warning, for the first of them."""
+        warned: set[str] = set()
+        for claim in _claims(spec):
+            if claim.label in warned or {".Task.ID", ".Task.Name", ".Service.ID"} & fields_used(claim.key):
+                continue
+            others = [
+                (name, other)
+                for name, other in self._writers_of(claim.key)
+                if name != spec.name and claim.overlaps(other)
+            ]
+            if not others:
+                continue
+            warned.add(claim.label)
+            names = {name for name, _ in others}
+            where = "" if claim.scope is Scope.CLUSTER else " on one node"
+            if claim == cluster_claim(claim.key.removeprefix("volume ")):
+                consequence = ". One task at a time uses it, so a job waits for as long as the other task runs."
+            elif claim.is_exclusive or any(other.is_exclusive for _, other in others):
+                consequence = (
+                    f", and is exclusive: a task waits for as long as another one writes it{where}. "
+                    "Mount it read-only in the service that only reads it."
+                )
+            elif claim.label not in _shared_on_purpose(spec):
+                consequence = (
+                    f". Their tasks{where} write it at the same time, {_RISK}. "
+                    f"Mount it read-only in the service that only reads it, or {_ADD_EXCLUSIVE}."
+                )
+            else:
+                continue
+            reported = self._reported[claim.key, consequence]
+            if reported.isdisjoint((spec.name, *names)):
+                yield f"service {spec.name}: {claim.label} is also written by service {name_list(names)}{consequence}"
+            reported.update((spec.name, *names))
+
+    def _writers_of(self, key: str) -> list[tuple[str, Claim]]:
+        if key not in self._cache:
+            stored = (service.spec for service in self._snapshot.found_by(Service, "volume", key))
+            specs = (*self._planned[key], *(spec for spec in stored if spec.name not in self._names))
+            active = islice(filter(_concurrent_tasks, specs), _WRITERS_MAX)
+            self._cache[key] = [(spec.name, claim) for spec in active for claim in _claims(spec) if claim.key == key]
+        return self._cache[key]
+
+
+def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning if tasks would find an empty volume, or would wait for the node that has its data."""
+    snapshot, service = locations.snapshot, f"service {spec.name}"
+    data_nodes = {
+        volume: location.node_names
+        for volume in local_volumes(spec.task_template, spec.name, 1)
+        if (location := locations.of(volume)) is not None and location.evidence > Evidence.READER
+    }
+    is_single_node = bool(single_node_volumes(spec.task_template))
+    if not follows_other_services(spec) and not is_single_node:
+        yield from _replica_warnings(snapshot, spec, data_nodes)
+        return
+    destination = _destination(locations, spec)
+    if is_single_node and (destination.split or not destination.volume_nodes):
+        yield from _group_warnings(locations, spec, destination)
+        return
+    if destination.split:
+        outcome = "Its tasks start with an empty volume" if _may_start_empty(spec) else "Its tasks will wait"
+        yield (
+            f"{service}: no node has all of its volumes ({locations_text(destination.split)}). {outcome}. "
+            "Copy the volumes to one node, or use one job for each node."
+        )
+        return
+    node_ids = {volume_node.node_id for volume_node in destination.volume_nodes}
+    for volume, names in () if is_single_node else data_nodes.items():
+        if node_ids.isdisjoint(names):
+            yield (
+                f"{service}: the data of volume {volume} is on node {name_list(names.values())}, but its task will run "
+                "on another node, with an empty or different volume of that name. Change its constraints or other "
+                "volumes so that it can run there, or give the volume another name."
+            )
+        elif len(node_ids) > 1:
+            yield (
+                f"{service}: volume {volume} has different data on nodes {name_list(names.values())}, and a task sees "
+                f"only one node's data. Choose the node with a constraint: node.hostname==NODE."
+            )
+    obstacles = [_obstacle(snapshot, spec, volume_node) for volume_node in destination.volume_nodes]
+    if destination.is_required and obstacles and all(obstacles):
+        volume_node, (state, remedy) = destination.volume_nodes[0], obstacles[0] or ("", "")
+        volumes = name_list(
+            [v for v, names in data_nodes.items() if volume_node.node_id in names]
+            or (volume_node.volumes if is_single_node else volumes_of(spec.task_template))
+        )
+        outcome = "start elsewhere with an empty volume" if _may_start_empty(spec) else "wait for that node"
+        hint = "" if _may_start_empty(spec) else f" {_START_EMPTY}"
+        yield (
+            f"{service}: the data of volume {volumes} is on node {volume_node.name or volume_node.node_id}, which "
+            f"{state}. Its task will {outcome}. {remedy}{hint}"
+        )
+
+
+def _group_warnings(locations: VolumeLocations, spec: ServiceSpec, destination: Destination) -> Iterator[str]:
+    """Warn if a service with single-node volumes has no node: the data is on several, or no node suits its group."""
+    snapshot = locations.snapshot
+    if destination.split:
+        split = f"no node has all of its volumes ({locations_text(destination.split)})"
+        problem = duplicate_text(destination) if destination.duplicate else split
+        remedies = split_remedies(snapshot, destination) or [f"`pyswarm why {spec.name}` lists the ways to continue."]
+        yield f"service {spec.name}: {problem}. Its tasks will wait. {' '.join(remedies)}"
+        return
+    group = groups_of(locations).of(single_node_volumes(spec.task_template)[0])
+    if len(group.members) > 1 and not group.has_suitable_node:
+        yield (
+            f"services {name_list([member.name for member in group.members])} share volume {name_list(group.volumes)} "
+            "and so run on one node, but no node meets the constraints of all of them. Their tasks will wait. "
+            "Change the constraints."
+        )
+
+
+def _replica_warnings(snapshot: Snapshot, spec: ServiceSpec, data_nodes: dict[str, dict[str, str]]) -> Iterator[str]:
+    """Warn that the replicas of a service that gets a new volume are spread regardless of where its data is."""
+    deployed = snapshot.service_by_name(spec.name)
+    in_use = {} if deployed is None else local_volumes(deployed.spec.task_template, spec.name, 1)
+    constraints = spec.task_template.placement.constraints
+    slot_two_volumes = local_volumes(spec.task_template, spec.name, 2)
+    for volume, names in data_nodes.items():
+        if volume not in slot_two_volumes or (volume in in_use and not spec.mode.is_job):
+            continue
+        if any(node.id not in names and satisfies(node, constraints) for node in snapshot.nodes()):
+            yield (
+                f"service {spec.name}: the data of volume {volume} is on node {name_list(names.values())}; tasks on "
+                "other nodes get an empty volume. Pin them to that node with a constraint: node.hostname==NODE."
+            )
+
+
+def _cluster_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str]:
+    snapshot, template, service = locations.snapshot, spec.task_template, f"service {spec.name}"
+    volumes = cluster_mounts(template, spec.name, 1)
+    if not volumes:
+        return
+    for name in volumes:
+        location = None if find_cluster_volume(snapshot, name) else locations.of(name)
+        if location is not None and len(location.node_names) == 1:
+            yield (
+                f"{service}: volume {name} is converted on node {name_list(location.node_names.values())}. The task is "
+                "stopped while the data is copied. The old directory is kept, but a rollback cannot return to it."
+            )
+    nodes = [node for node in snapshot.nodes() if satisfies(node, template.placement.constraints)]
+    if nodes and not any(CLUSTER_VOLUMES in node.description.features for node in nodes):
+        yield f"{service}: its tasks will wait, because none of its nodes can have cluster volumes. {INSTALL_REMEDY}"
+    if local := local_volumes(template, spec.name, 1):
+        yield (
+            f"{service}: the `local` volume {name_list(local)} ties its task to one node, so a drain or a failover "
+            "cannot start it elsewhere. Give all its volumes the driver `cluster`."
+        )
+    if UpdateOrder.START_FIRST in (spec.update_config.order, spec.rollback_config.order, spec.move_config.order):
+        yield f"{service}: the order start-first has no effect, because one task at a time uses a cluster volume."
+    if spec.move_config.rebalances:
+        yield f"{service}: cluster volumes are not rebalanced automatically. Run `pyswarm service rebalance`."
+
+
+def _agent_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str]:
+    if not any(mount.exclusive for mount in mounts_of(spec.task_template)):
+        return
+    snapshot, constraints = locations.snapshot, spec.task_template.placement.constraints
+    volume_nodes = [snapshot.node(volume_node.node_id) for volume_node in _destination(locations, spec).volume_nodes]
+    nodes = (
+        filter(None, volume_nodes)
+        if volume_nodes
+        else (node for node in snapshot.nodes() if satisfies(node, constraints))
+    )
+    too_old: list[Node] = []
+    for node in nodes:
+        if EXCLUSIVE_MOUNTS in node.description.features:
+            return
+        too_old.append(node)
+    if too_old:
+        yield (
+            f"service {spec.name}: its task will wait, because the agent of node "
+            f"{name_list([node_name(node) for node in too_old])} is too old for exclusive mounts. Upgrade it first."
+        )
+
+
+def _destination(locations: VolumeLocations, spec: ServiceSpec) -> Destination:
+    """Return where the scheduler would send the next task of the service's first slot."""
+    snapshot = locations.snapshot
+    deployed = snapshot.service_by_name(spec.name)
+    tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
+    slot = min((task.slot for task in tasks if task.is_live), default=1)
+    last = (
+        None
+        if deployed is None
+        else last_tasks_by_slot(snapshot, deployed.id, volumes_of(spec.task_template)).get(slot)
+    )
+    revision = Revision("", task_template=spec.task_template, service_name=spec.name)
+    return destination_of(locations, Service("", spec=spec), revision, slot, last)
+
+
+def _obstacle(snapshot: Snapshot, spec: ServiceSpec, volume_node: VolumeNode) -> tuple[str, str] | None:
+    """Return what keeps the service off a node, and the remedy."""
+    node = snapshot.node(volume_node.node_id)
+    if node is None or is_lost(node):
+        return "was removed" if node is None else "is down", " ".join(volume_recovery_steps(snapshot, volume_node))
+    if node.spec.availability is not Availability.ACTIVE:
+        state = "is drained" if node.spec.availability is Availability.DRAIN else "is paused"
+        return state, f"Run `pyswarm node update --availability active {node_name(node)}`."
+    if not satisfies(node, spec.task_template.placement.constraints):
+        return "its constraints exclude", "Change the constraints."
+    return None
+
+
+def _claims(spec: ServiceSpec) -> tuple[Claim, ...]:
+    return claims_of(mounts_of(spec.task_template), slot_values(spec.name))
+
+
+def _concurrent_tasks(spec: ServiceSpec) -> int:
+    """Return how many tasks may run at once. A global service counts as 2, meaning more than one."""
+    if spec.replicas_max is not None:
+        return spec.replicas_max
+    job = spec.mode.replicated_job
+    return 2 if job is None else min(job.max_concurrent or job.total_completions, job.total_completions)
+
+
+def _may_start_empty(spec: ServiceSpec) -> bool:
+    return spec.volume_policy is VolumePolicy.EMPTY

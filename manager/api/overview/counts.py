@@ -1,0 +1,89 @@
+"""Count the tasks of a node or a service by what they are doing (pure)."""
+
+from collections.abc import Iterable
+
+from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.served_ports import port_problem
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.overview.restarts import FAILURE_WINDOW_SECONDS, restarts_of
+from pyswarm.manager.core.scheduler.node_info import holds_resources
+from pyswarm.manager.core.tasks.placement import is_stopping
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.resources import Resources
+from pyswarm.proto.model.spec import reservations_of
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.v1 import overview_pb2 as pb
+
+_ASSIGNED, _RUNNING, _COMPLETE = TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE
+"""Bound once, because looking up an enum member costs as much as the rest of a loop iteration."""
+
+
+class TaskCounter:
+    """Counts tasks in one snapshot, as visible to one caller."""
+
+    def __init__(self, snapshot: Snapshot, rights: Rights, *, now: float) -> None:
+        self._snapshot = snapshot
+        self._rights = rights
+        self._now = now
+        self._failed_since = now - FAILURE_WINDOW_SECONDS
+        self._reservations: dict[tuple[str, int], Resources] = {}
+
+    def of_service(self, service: Service) -> pb.TaskCounts:
+        tasks = self._snapshot.tasks_of_service(service.id)
+        counts = self._count(service.id, tasks)
+        outdated = [task for task in tasks if task.spec_version != service.spec_version]
+        counts.up_to_date = counts.running - self._count(service.id, outdated).running
+        if problem := port_problem(service, tasks):
+            counts.not_serving, counts.port_problem = problem.not_serving, problem.message
+        if restarts := restarts_of(service, tasks, self._rights, now=self._now):
+            counts.restarts.CopyFrom(max(restarts.values(), key=lambda r: (not r.is_running, r.count)))
+        return counts
+
+    def of_node(self, node_id: str) -> pb.TaskCounts:
+        tasks = visible_tasks(self._snapshot, self._rights, self._snapshot.tasks_of_node(node_id))
+        counts = self._count(node_id, tasks)
+        reserved = [self._reservation(task) for task in tasks if holds_resources(task)]
+        counts.reserved_nano_cpus = sum([r.nano_cpus for r in reserved])
+        counts.reserved_memory_bytes = sum([r.memory_bytes for r in reserved])
+        return counts
+
+    def _count(self, id: str, tasks: Iterable[Task]) -> pb.TaskCounts:
+        running = starting = stopping = 0
+        pending: list[Task] = []
+        failed: list[Task] = []
+        for task in tasks:
+            state = task.status.state
+            if state > _RUNNING:
+                if task.status.timestamp >= self._failed_since and state.is_failure:
+                    failed.append(task)
+            elif task.desired_state > _COMPLETE:
+                stopping += is_stopping(self._snapshot, task)
+            elif state is _RUNNING:
+                running += 1
+            elif state >= _ASSIGNED:
+                starting += 1
+            else:
+                pending.append(task)
+        counts = pb.TaskCounts(
+            id=id, running=running, pending=len(pending), starting=starting, stopping=stopping, failed=len(failed)
+        )
+        unplaced = next((task for task in pending if task.status.err), None)
+        if example := unplaced or max(failed, key=lambda task: task.status.timestamp, default=None):
+            counts.problem, counts.problem_task_id = self._rights.mask(task_error(example)), example.id
+        return counts
+
+    def _reservation(self, task: Task) -> Resources:
+        key = (task.service_id, task.spec_version)
+        if (reserved := self._reservations.get(key)) is None:
+            revision = self._snapshot.revision_of(task)
+            reserved = reservations_of(revision.task_template) if revision else Resources()
+            self._reservations[key] = reserved
+        return reserved
+
+
+def visible_tasks(snapshot: Snapshot, rights: Rights, tasks: tuple[Task, ...]) -> tuple[Task, ...]:
+    """Return the tasks that the caller may see. For a scoped user, those of a removed service are not among them."""
+    if rights.scope is None:
+        return tasks
+    return tuple(task for task in tasks if (service := snapshot.service(task.service_id)) and rights.can_see(service))

@@ -1,0 +1,103 @@
+"""The Overview service: the dashboard's reads. manager/api/overview decides what they contain."""
+
+import asyncio
+from typing import Any
+
+from pyswarm.common.clock import Clock
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.batched_encoding import encode_in_batches
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.listing import status_message, with_reachability
+from pyswarm.manager.api.selection import one_service
+from pyswarm.manager.core.operations.services import service_counts
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.transition import Event
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import VersionTooOld
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.v1 import overview_pb2 as pb
+from pyswarm.proto.v1 import overview_pb2_grpc, types_pb2
+
+
+class OverviewServicer(overview_pb2_grpc.OverviewServicer):
+    """Most managers never serve a dashboard, so each method imports its rules when it is first called."""
+
+    def __init__(self, store: Store, consensus: Consensus, clock: Clock) -> None:
+        self._store = store
+        self._consensus = consensus
+        self._clock = clock
+
+    async def GetOverview(self, request: pb.GetOverviewRequest, context: Any) -> Any:
+        from pyswarm.manager.api.overview.changes import Selection, select
+        from pyswarm.manager.api.overview.counts import TaskCounter
+
+        snapshot, rights = await self._read(), caller_rights()
+        events = self._events_between(request.after_version, snapshot.version)
+        counter = TaskCounter(snapshot, rights, now=self._clock.now())
+
+        def count() -> tuple[Selection, pb.GetOverviewResponse]:
+            selection = select(snapshot, events, rights, all_counts=request.all_counts)
+            return selection, pb.GetOverviewResponse(
+                version=snapshot.version,
+                is_complete=selection.is_complete,
+                removed_ids=selection.removed_ids,
+                statuses=[status_message(s, service_counts(snapshot, s)) for s in selection.counted_services],
+                service_counts=[counter.of_service(service) for service in selection.counted_services],
+                node_counts=[counter.of_node(node.id) for node in selection.counted_nodes],
+            )
+
+        # This may scan all tasks, which is too slow for the event loop.
+        selection, counts = await asyncio.to_thread(count)
+        members = self._consensus.members()
+        nodes = (with_reachability(rights.redact(node), members, self._consensus) for node in selection.nodes)
+        return await encode_in_batches(
+            counts,
+            nodes=(to_message(node, types_pb2.Node) for node in nodes),
+            services=(to_message(rights.redact(service), types_pb2.Service) for service in selection.services),
+        )
+
+    async def ListTaskPage(self, request: pb.ListTaskPageRequest, context: Any) -> Any:
+        from pyswarm.manager.api.overview.restarts import restarts_among
+        from pyswarm.manager.api.overview.task_pages import task_page
+
+        snapshot, rights = await self._read(), caller_rights()
+        tasks, total = await asyncio.to_thread(task_page, snapshot, rights, request)
+        restarts = await asyncio.to_thread(restarts_among, snapshot, tasks, rights, now=self._clock.now())
+        revisions = filter(None, map(snapshot.revision, sorted({task.revision_id for task in tasks})))
+        nodes = filter(None, map(snapshot.node, sorted({task.node_id for task in tasks})))
+        services = filter(None, map(snapshot.service, sorted({task.service_id for task in tasks})))
+        return await encode_in_batches(
+            pb.ListTaskPageResponse(total=total, restarts=restarts),
+            tasks=(to_message(rights.redact(task), types_pb2.Task) for task in tasks),
+            revisions=(to_message(rights.redact(revision), types_pb2.Revision) for revision in revisions),
+            nodes=(to_message(rights.redact(node), types_pb2.Node) for node in nodes),
+            services=(to_message(rights.redact(service), types_pb2.Service) for service in services),
+        )
+
+    async def GetRestriction(self, request: pb.GetRestrictionRequest, context: Any) -> pb.GetRestrictionResponse:
+        snapshot, rights = await self._read(), caller_rights()
+        service = one_service(snapshot, request.service_id, rights.can_see)
+        return pb.GetRestrictionResponse(reason="" if rights.is_admin else _restriction(snapshot, rights, service))
+
+    async def _read(self) -> Snapshot:
+        await self._consensus.read_barrier()
+        return self._store.view
+
+    def _events_between(self, after_version: int, version: int) -> list[Event] | None:
+        """Return None if the history does not cover the range, as when the client's version predates a restore."""
+        if not 0 < after_version <= version:
+            return None
+        try:
+            commits = self._store.history_after(after_version)
+        except VersionTooOld:
+            return None
+        return [event for commit in commits if commit.version <= version for event in commit.events]
+
+
+def _restriction(snapshot: Snapshot, rights: Rights, service: Service) -> str:
+    from pyswarm.manager.api.access.services import ServiceRules
+
+    refusal = next(ServiceRules(rights, snapshot).change_refusals(service), None)
+    return "" if refusal is None else refusal.message

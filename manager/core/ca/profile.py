@@ -1,0 +1,65 @@
+"""Certificate profiles: the contents of a leaf certificate, whichever CA signs it (pure)."""
+
+import ipaddress
+
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from msgspec import Struct
+
+from pyswarm.common.pki.identity import NodeIdentity
+from pyswarm.common.pki.roles import OU_OF_ROLE
+from pyswarm.manager.core.ca.root import ROOT_NAME
+from pyswarm.proto.model.states import Role
+
+
+class Profile(Struct, frozen=True, kw_only=True):
+    """A leaf's subject (O, OU, CN), subject alternative names (`hosts`), extended key usages and lifetime.
+
+    An external CA takes usages and lifetime from its own configuration. It may add usages, and change the lifetime.
+    With `has_strict_expiry`, a longer lifetime is refused, because the store cannot revoke such a certificate.
+    """
+
+    cluster_id: str
+    unit: str
+    common_name: str
+    hosts: tuple[str, ...] = ()
+    is_server: bool = False
+    is_client: bool = True
+    expiry_seconds: float
+    has_strict_expiry: bool = False
+
+    def subject(self) -> x509.Name:
+        return x509.Name(
+            [
+                x509.NameAttribute(NameOID.ORGANIZATION_NAME, self.cluster_id),
+                x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, self.unit),
+                x509.NameAttribute(NameOID.COMMON_NAME, self.common_name),
+            ]
+        )
+
+    def alternative_names(self) -> list[x509.GeneralName]:
+        return [_general_name(host) for host in self.hosts]
+
+    def usages(self) -> list[x509.ObjectIdentifier]:
+        enabled = {ExtendedKeyUsageOID.SERVER_AUTH: self.is_server, ExtendedKeyUsageOID.CLIENT_AUTH: self.is_client}
+        return [usage for usage, is_enabled in enabled.items() if is_enabled]
+
+
+def node_profile(identity: NodeIdentity, *, expiry_seconds: float, is_server: bool = True) -> Profile:
+    """Return the profile of a node certificate. With `is_server=False`, it is an administrator certificate."""
+    unit = OU_OF_ROLE[identity.role]
+    return Profile(
+        cluster_id=identity.cluster_id,
+        unit=unit,
+        common_name=identity.node_id,
+        hosts=(identity.node_id, unit, ROOT_NAME) if identity.role is Role.MANAGER else (identity.node_id, unit),
+        is_server=is_server,
+        expiry_seconds=expiry_seconds,
+    )
+
+
+def _general_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)

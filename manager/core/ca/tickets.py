@@ -1,0 +1,34 @@
+"""Sign image tickets with the cluster's keys (common/pki/image_tickets.py)."""
+
+from functools import lru_cache
+
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from pyswarm.common.pki.image_tickets import make_ticket
+from pyswarm.manager.core.ca.root import key_from_pem
+from pyswarm.proto.model.objects import RootCA
+from pyswarm.proto.v1 import layers_pb2 as pb
+
+
+def sign_ticket(root: RootCA, digest: str, node_id: str, *, now: float) -> pb.Ticket:
+    return make_ticket(_ecdsa_key(root.key_pem), digest, node_id, now=now, ticket_key=_ecdsa_key(root.ticket_key_pem))
+
+
+def older_agents_verify_tickets(root: RootCA) -> bool:
+    """Whether tickets carry the root key's signature, which is the only one that older agents check."""
+    return _ecdsa_key(root.key_pem) is not None
+
+
+@lru_cache(maxsize=1)
+def public_ticket_key(ticket_key_pem: str) -> bytes:
+    """Return the public key with which nodes verify tickets, or b"" if the cluster has no ticket key."""
+    key = _ecdsa_key(ticket_key_pem)
+    if key is None:
+        return b""
+    return key.public_key().public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
+
+
+def _ecdsa_key(pem: str) -> ec.EllipticCurvePrivateKey | None:
+    key = key_from_pem(pem) if pem else None
+    return key if isinstance(key, ec.EllipticCurvePrivateKey) else None

@@ -1,0 +1,286 @@
+"""Compute a node's assignment set, and its difference from the set that was last sent (pure).
+
+A task is assigned from the state ASSIGNED until it is deleted from the store. Only the managers' decisions are sent: a
+change in the status that the agent itself reports is not a difference.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
+from pyswarm.common.values.required_volume import RequiredVolume
+from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
+from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, encoded_jobs_on, relocated_volumes_on
+from pyswarm.manager.core.operations.registry_logins import logins_for
+from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
+from pyswarm.manager.core.scheduler.volume_locations import volumes_of
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.logins import Login
+from pyswarm.proto.model.networks import FloatingAssignment
+from pyswarm.proto.model.objects import Cluster, Config, Node, Revision, Secret, Service, Task, VolumeHome
+from pyswarm.proto.model.spec import (
+    ConfigReference,
+    SecretReference,
+    TaskSpec,
+    configs_of,
+    containers_of,
+    images_of,
+    payload_id,
+    payload_ids_of,
+    replaced_files,
+    secrets_of,
+)
+from pyswarm.proto.model.states import TaskState
+
+
+class AssignedTask(Struct, frozen=True):
+    """A task and the revision that defines what to run. `in_place` has the ids of files updated since the revision."""
+
+    task: Task
+    revision: Revision
+    in_place: tuple[str, ...] = ()
+
+
+class Dependency(Struct, frozen=True):
+    """Something that tasks need on their node besides their assignment. It is sent once for all of them.
+
+    `content` is a secret or config; for a volume, the name of the service whose data it holds (if any) or a
+    `RequiredVolume`; for an image or a volume job, its serialized message. The id of registry logins is the image
+    reference.
+
+    A dependency is sent again when its version changes. Secrets and configs have no version because they are immutable.
+    Logins, volumes, volume jobs and the floating address are compared by content.
+    """
+
+    kind: str
+    """The field of `Assignment` in dispatcher.proto that carries it."""
+    id: str
+    content: Secret | Config | str | RequiredVolume | bytes | tuple[Login, ...] | FloatingAssignment
+    version: int = 0
+
+
+Dependencies = Mapping[tuple[str, str], Dependency]
+"""Keyed by kind and id."""
+
+
+class AssignmentDiff(Struct, frozen=True):
+    """`update` holds new and changed assignments, and `remove` the ids of tasks to forget. `needs` and `remove_needs`
+    are the same for dependencies, by kind and id. All are sorted.
+    """
+
+    update: tuple[AssignedTask, ...]
+    remove: tuple[str, ...]
+    needs: tuple[Dependency, ...] = ()
+    remove_needs: tuple[tuple[str, str], ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.update or self.remove or self.needs or self.remove_needs)
+
+
+NO_DIFFERENCE = AssignmentDiff((), ())
+
+
+class Assignments(Struct, frozen=True):
+    """One node's assignment set: tasks by id, and the dependencies of those that may still start."""
+
+    tasks: Mapping[str, AssignedTask] = {}
+    needs: Dependencies = {}
+
+
+def affects_assignments(event: Event) -> bool:
+    """Whether a task event may change its node's assignments. Most events only record the node's own reports."""
+    old, new = event.old, event.object
+    if not isinstance(old, Task) or not isinstance(new, Task) or event.action != "update":
+        return True
+    return _assignment_fields(old) != _assignment_fields(new)
+
+
+def _assignment_fields(task: Task) -> tuple[object, ...]:
+    stop = task.desired_state, task.drain_connections_until
+    return (task.node_id, stop, task.port_wait, task.revision_id, _is_assigned(task), task.is_live)
+
+
+def _is_assigned(task: Task) -> bool:
+    return task.state >= TaskState.ASSIGNED and task.state is not TaskState.ORPHANED
+
+
+def assignments_of(
+    snapshot: Snapshot,
+    node_id: str,
+    *,
+    sent: Assignments = Assignments(),  # noqa: B008 - immutable
+    held: Collection[str] = (),
+    floating: FloatingAssignment | None = None,
+) -> Assignments:
+    """Return the assignment set of a node: only its own tasks, never another node's.
+
+    `sent` is an earlier set; tasks that have not changed since are reused from it. `held` are the ids of tasks that are
+    to stop, but whose stop must not be sent yet (release.py).
+    """
+    assigned_tasks = {}
+    needs: dict[tuple[str, str], Dependency] = {}
+    tasks = snapshot.tasks_of_node(node_id)
+    for task in [_without_stop(task) if task.id in held else task for task in tasks] if held else tasks:
+        previous = sent.tasks.get(task.id)
+        if previous is not None and previous.task is task and not _has_files(previous):
+            assigned_tasks[task.id] = previous
+            continue
+        if not _is_assigned(task):
+            continue
+        # Dead tasks in the task history stay assigned, so that the agent keeps their resources.
+        revision = snapshot.revision_of(task)
+        if revision is not None:
+            assigned = _with_files(snapshot, task, revision)
+            assigned_tasks[task.id] = assigned
+            if task.is_live:
+                needs |= _dependencies_of(snapshot, assigned.revision.task_template)
+    for job_id, job in encoded_jobs_on(snapshot, node_id).items():
+        needs["volume_job", job_id] = Dependency("volume_job", job_id, job)
+    for volume in relocated_volumes_on(snapshot, node_id):
+        needs["volume", volume] = Dependency("volume", volume, "")
+    for volume, service in service_volumes_on(snapshot, node_id):
+        needs["volume", volume] = Dependency("volume", volume, service)
+    for volume, required in required_volumes_on(snapshot, node_id).items():
+        needs["volume", volume] = Dependency("volume", volume, required)
+    for logins in _logins_of(snapshot, node_id, assigned_tasks.values()):
+        needs[logins.kind, logins.id] = logins
+    if floating is not None:
+        needs["floating", ""] = Dependency("floating", "", floating)
+    return Assignments(assigned_tasks, needs)
+
+
+def _logins_of(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask]) -> Iterator[Dependency]:
+    """Yield the stored registry logins for the images of live tasks, and of tasks that move here with a volume."""
+    revisions = {assigned.revision.id: assigned.revision for assigned in tasks if assigned.task.is_live}
+    has_cluster_logins = (cluster := snapshot.cluster) is not None and bool(cluster.logins)
+    services_by_image: dict[str, list[Service]] = {}
+    for revision in revisions.values():
+        service = snapshot.service(revision.service_id)
+        if service is not None and (has_cluster_logins or service.logins):
+            for image in images_of(revision.task_template):
+                services_by_image.setdefault(image, []).append(service)
+    for image, service in arriving_images(snapshot, node_id):
+        services_by_image.setdefault(image, []).append(service)
+    for image, services in services_by_image.items():
+        if logins := logins_for(snapshot, image, services):
+            yield Dependency("logins", image, logins)
+
+
+def changes_logins(event: Event) -> bool:
+    """Whether an event replaces registry logins of a service or of the cluster."""
+    old, new = event.old, event.object
+    return isinstance(old, Service | Cluster) and isinstance(new, Service | Cluster) and old.logins != new.logins
+
+
+def service_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
+    """Yield the name of each volume that holds service data, and of that service, even while it has no task there.
+
+    The list is sent to the node, so that pruning there does not treat these volumes as unused.
+    """
+    node = snapshot.node(node_id)
+    for location in snapshot.found_by(VolumeHome, "node", node_id):
+        name, _, slot = location.id.rpartition(".")
+        service = snapshot.service_by_name(name)
+        if service is None or node is None:
+            continue
+        for volume in sorted(volumes_of(service.spec.task_template).intersection(location.volumes)):
+            volume_name = expand_placeholders(volume, _placeholder_values(service, slot, node))
+            # A volume named after a single task is never reused by another.
+            if not has_placeholder(volume_name):
+                yield volume_name, name
+
+
+def _placeholder_values(service: Service, slot: str, node: Node) -> dict[str, str]:
+    return {
+        ".Service.ID": service.id,
+        ".Service.Name": service.spec.name,
+        ".Node.ID": node.id,
+        ".Node.Hostname": node.description.hostname,
+        ".Node.Platform.OS": node.description.platform.os,
+        ".Node.Platform.Architecture": node.description.platform.architecture,
+        ".Task.Slot": slot,
+    }
+
+
+def _without_stop(task: Task) -> Task:
+    if task.state is not TaskState.RUNNING:
+        return task
+    desired_state = TaskState.COMPLETE if task.job_iteration else TaskState.RUNNING
+    return replace(task, desired_state=desired_state, stop_why="", stop_reason=None)
+
+
+def _has_files(assigned: AssignedTask) -> bool:
+    """Whether a task uses secrets or configs, which may be replaced or removed while the task is unchanged."""
+    template = assigned.revision.task_template
+    container = template.container_spec
+    return bool(container.secrets or container.configs or (template.companions and payload_ids_of(template)))
+
+
+def _replaced_files(template: TaskSpec) -> list[SecretReference | ConfigReference]:
+    containers = containers_of(template)
+    return [file for c in containers if c.secrets or c.configs for file in replaced_files(c)]
+
+
+def _with_files(snapshot: Snapshot, task: Task, revision: Revision) -> AssignedTask:
+    """Return a task's assignment, with the current versions of any files that were updated in place."""
+    if not _replaced_files(revision.task_template):
+        return AssignedTask(task, revision)
+    template = effective_template(snapshot.service(revision.service_id), revision)
+    if template is revision.task_template:
+        return AssignedTask(task, revision)
+    ids = tuple(map(payload_id, _replaced_files(template)))
+    return AssignedTask(task, replace(revision, task_template=template), ids)
+
+
+def replaces_in_place(event: Event) -> bool:
+    """Whether a service's event may give running tasks a new version of a file."""
+    old, new = event.old, event.object
+    if not isinstance(old, Service) or not isinstance(new, Service) or event.action != "update":
+        return False
+    return _replaced_files(old.spec.task_template) != _replaced_files(new.spec.task_template)
+
+
+def _dependencies_of(snapshot: Snapshot, template: TaskSpec) -> dict[tuple[str, str], Dependency]:
+    """Return all containers' secrets and configs. A removed one is left out, and the agent reports it as missing."""
+    payloads: list[Secret | Config | None] = [snapshot.secret(r.secret_id) for r in secrets_of(template)]
+    payloads += [snapshot.config(r.config_id) for r in configs_of(template)]
+    needed = [Dependency("payload", payload.id, payload) for payload in payloads if payload is not None]
+    return {(dep.kind, dep.id): dep for dep in needed}
+
+
+def difference(old: Assignments, new: Assignments) -> AssignmentDiff:
+    """Return what to send to a node that was last sent `old`."""
+    sent, current = old.tasks, new.tasks
+    changed_ids = [
+        id
+        for id, assigned in current.items()
+        if (before := sent.get(id)) is not assigned and _assignment_changed(before, assigned)
+    ]
+    return AssignmentDiff(
+        update=tuple([current[id] for id in sorted(changed_ids)]),
+        remove=tuple(sorted(sent.keys() - current.keys())),
+        needs=tuple(
+            new.needs[key] for key in sorted(new.needs) if _dependency_changed(old.needs.get(key), new.needs[key])
+        ),
+        remove_needs=tuple(sorted(old.needs.keys() - new.needs.keys())),
+    )
+
+
+def _dependency_changed(sent: Dependency | None, current: Dependency) -> bool:
+    return (
+        sent is None
+        or sent.version != current.version
+        or (current.kind in ("logins", "volume", "volume_job", "floating") and sent.content != current.content)
+    )
+
+
+def _assignment_changed(sent: AssignedTask | None, current: AssignedTask) -> bool:
+    return sent is None or _decided_fields(sent) != _decided_fields(current)
+
+
+def _decided_fields(assigned: AssignedTask) -> tuple[object, ...]:
+    task = assigned.task
+    return task.desired_state, task.drain_connections_until, task.port_wait, assigned.revision.id, assigned.in_place

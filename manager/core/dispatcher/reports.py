@@ -1,0 +1,131 @@
+"""Fold agents' task status reports into store changes (pure).
+
+Only the node that a task is assigned to may report on it, a state is never lowered, and reports that do not advance the
+task are dropped (swarm-pitfalls.md, 1 and 2). Changes get the manager's timestamp, so that decisions compare
+timestamps of one clock. Reported texts are truncated: managers rewrite them with each of their own changes, and one
+task too large for a Raft entry would block all of those.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.rules.served_ports import LISTENERS_MAX
+from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
+from pyswarm.common.values.ports import is_chosen_by_node
+from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields
+from pyswarm.manager.core.tasks.transitions import Actor, may_change
+from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.reasons import storable
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Listeners, Task, TaskStatus, WrittenFiles
+from pyswarm.proto.model.reasons import AGENT_CODES, ReasonCode, StateReason
+from pyswarm.proto.model.states import TaskState
+
+TEXT_MAX: Final = 2_000
+"""The maximum stored length of a message, of an error, and of all arguments of a reason together."""
+
+_PATH_MAX: Final = 256
+ID_MAX: Final = 64
+"""The maximum stored length of a container id, and of a node condition's type."""
+
+
+class Report(Struct, frozen=True):
+    node_id: str
+    task_id: str
+    status: TaskStatus
+
+
+def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
+    """Return the changes that the reports justify. For each task, the last report with the highest state wins."""
+    latest: dict[str, Report] = {}
+    for report in reports:
+        task = snapshot.task(report.task_id)
+        if task is None or task.node_id != report.node_id:
+            continue
+        previous = latest.get(report.task_id)
+        if previous is None or report.status.state >= previous.status.state:
+            latest[report.task_id] = report
+    changes = []
+    for task_id in sorted(latest):
+        task = snapshot.task(task_id)
+        assert task is not None
+        # The manager sets the start time, and it stays after the task has ended.
+        status = replace(_truncated(latest[task_id].status), running_at=task.status.running_at)
+        if status.is_shut and not (status.state is TaskState.RUNNING and can_store_network_fields(snapshot)):
+            status = replace(status, is_shut=False)
+        if status.node_condition:
+            # A failure is blamed on the node only if the task never ran. Otherwise its restart policy decides.
+            failed_before_start = status.state.is_failure and not status.running_at
+            is_kept = failed_before_start and can_store(snapshot, "TaskStatus.node_condition")
+            status = replace(status, node_condition=status.node_condition[:ID_MAX] if is_kept else "")
+        if status.host_ports:
+            status = replace(status, host_ports=_valid_host_ports(snapshot, task, status.host_ports))
+        if status.listeners is not None and not _can_store_listeners(snapshot, status.listeners):
+            status = replace(status, listeners=None)
+        if status.discarded_files is not None:
+            status = replace(status, discarded_files=_storable_files(snapshot, status.discarded_files))
+        if status.reason is not None:
+            status = replace(status, reason=storable(snapshot, _bounded(status.reason)))
+        if not may_change(task.state, status.state, Actor.AGENT):
+            continue
+        if status.state == task.state and _same_except_timestamp(status, task.status):
+            continue
+        # The timestamp records when the state changed, so a change of details alone keeps it.
+        timestamp = task.status.timestamp if status.state == task.state else now
+        running_at = now if status.state is TaskState.RUNNING and not status.running_at else status.running_at
+        changes.append(Update(replace(task, status=replace(status, timestamp=timestamp, running_at=running_at))))
+    return Plan(tuple(changes), why=f"{len(changes)} status reports")
+
+
+def withdrawal_reports(snapshot: Snapshot, node_id: str) -> list[Report]:
+    """Return reports that take all of a node's running tasks out of load balancing."""
+    running = [task for task in snapshot.tasks_of_node(node_id) if task.state is TaskState.RUNNING]
+    return [Report(node_id, task.id, replace(task.status, is_shut=True)) for task in running]
+
+
+def _valid_host_ports(snapshot: Snapshot, task: Task, numbers: tuple[int, ...]) -> tuple[int, ...]:
+    """Return the reported ports if there is exactly one for each that the node had to choose; otherwise none."""
+    revision = snapshot.revision_of(task)
+    expected = sum(map(is_chosen_by_node, revision.ports)) if revision is not None else 0
+    return numbers if len(numbers) == expected and all(0 < number <= 65535 for number in numbers) else ()
+
+
+def _can_store_listeners(snapshot: Snapshot, listeners: Listeners) -> bool:
+    ports = (*listeners.ports, *listeners.loopback_ports)
+    is_valid = len(ports) <= LISTENERS_MAX and all(0 < port <= 65535 for port in ports)
+    return is_valid and can_store(snapshot, "TaskStatus.listeners")
+
+
+def _storable_files(snapshot: Snapshot, files: WrittenFiles) -> WrittenFiles | None:
+    paths = tuple(path[:_PATH_MAX] for path in files.paths[:WRITTEN_PATHS_MAX])
+    bounded = WrittenFiles(paths, max(files.count, len(paths)), files.error[:TEXT_MAX])
+    return bounded if can_store(snapshot, "TaskStatus.discarded_files") else None
+
+
+def _truncated(status: TaskStatus) -> TaskStatus:
+    container = status.container_status
+    if container is not None and len(container.container_id) > ID_MAX:
+        status = replace(status, container_status=replace(container, container_id=container.container_id[:ID_MAX]))
+    if max(len(status.message), len(status.err)) > TEXT_MAX:
+        status = replace(status, message=status.message[:TEXT_MAX], err=status.err[:TEXT_MAX])
+    return status
+
+
+def _bounded(reason: StateReason) -> StateReason | None:
+    """Return a reported reason with only its own arguments, truncated; None unless it is one that agents report."""
+    if reason.code not in AGENT_CODES:
+        return None
+    args, remaining = {}, TEXT_MAX
+    for name in filter(reason.args.__contains__, ReasonCode(reason.code).parameters):
+        args[name] = reason.args[name][:remaining]
+        remaining -= len(args[name])
+    bounded = StateReason(reason.code, args)
+    return bounded if bounded.is_known else None
+
+
+def _same_except_timestamp(first: TaskStatus, second: TaskStatus) -> bool:
+    return replace(first, timestamp=0.0) == replace(second, timestamp=0.0)

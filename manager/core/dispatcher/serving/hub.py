@@ -1,0 +1,345 @@
+"""The leader's dispatcher: owns the agents' sessions, routes store commits to them, and collects their reports.
+
+One store subscription serves every agent: an event wakes only the session of the node it concerns (assigner.py).
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TypeVar
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
+from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.identity import Caller
+from pyswarm.manager.api.batched_encoding import in_batches
+from pyswarm.manager.core.dispatcher.assignments import affects_assignments, changes_logins, replaces_in_place
+from pyswarm.manager.core.dispatcher.networks.network_table import changes_data_path_roles
+from pyswarm.manager.core.dispatcher.placement_pressure import PlacementPressure
+from pyswarm.manager.core.dispatcher.reports import withdrawal_reports
+from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements
+from pyswarm.manager.core.dispatcher.serving.image_watch import ImageWatch
+from pyswarm.manager.core.dispatcher.serving.messages import EncodedSpecs
+from pyswarm.manager.core.dispatcher.serving.network_watch import NetworkWatch, WakeReason
+from pyswarm.manager.core.dispatcher.serving.node_watch import NodeWatch
+from pyswarm.manager.core.dispatcher.serving.report_writer import ReportWriter
+from pyswarm.manager.core.dispatcher.serving.trust_sync import TrustSync
+from pyswarm.manager.core.dispatcher.serving.wake_queue import WakeQueue
+from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
+from pyswarm.manager.core.orchestrator.moves.node_departures import request_drain, tasks_left_on
+from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline, volumes_moving_off
+from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_on
+from pyswarm.manager.features.usage.collector import UsageCollector
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.transition import Event
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import NodeRemoved, PermissionDenied
+from pyswarm.proto.model.networks import FloatingAssignment
+from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Service, Task, VolumeHome
+from pyswarm.proto.model.reboots import Reboots
+from pyswarm.proto.v1 import dispatcher_pb2 as pb
+
+log = get_logger(__name__)
+
+T = TypeVar("T")
+
+EVENTS_PER_YIELD = 500
+"""Events routed before yielding to the event loop."""
+
+SMALL_CLUSTER_SESSIONS = 2
+"""With at most this many sessions, a join or leave may change whether the cluster has a single node."""
+
+CONCURRENT_ASSIGNERS_MAX = 8
+"""How many sessions may compute their assignments at once. A commit may concern all nodes, and heartbeats must be
+answered meanwhile.
+"""
+
+SESSIONS_NOTIFIED_PER_YIELD = 100
+"""Sessions notified of a changed manager list before yielding to the event loop. Each then writes to its agent."""
+
+ROTATION_NOTICES_PER_SECOND = 50
+"""The rate at which sessions are notified of a new phase of a root rotation. Each agent then calls `SyncTrust`."""
+
+SESSIONS_ENDED_PER_YIELD = 50
+"""Sessions ended before yielding to the event loop, when leadership is lost."""
+
+ASSIGNMENTS_PER_SECOND_MAX = 2_000
+"""Assignment messages across all sessions, not counting each session's first. Tasks that are placed one by one on
+thousands of nodes are thus batched by node.
+"""
+
+REPORTS_PER_SECOND_MAX = 1_000
+"""Report requests across all nodes, not counting each node's first. When thousands of agents report at once, each sends
+larger batches.
+"""
+
+
+class Dispatcher:
+    """The dispatcher's state and loops, which exist only while this manager is the leader."""
+
+    def __init__(
+        self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, after_outage: bool = False
+    ) -> None:
+        """`after_outage`: no manager was reachable before this one became leader."""
+        self.nodes = NodeWatch(store=store, writer=writer, clock=clock, entropy=entropy, after_outage=after_outage)
+        self.store = store
+        self.reports = ReportWriter(store=store, writer=writer, clock=clock)
+        self._writer = writer
+        self._clock = clock
+        self.networks = NetworkWatch(clock=clock, wake=self._wake)
+        self.images = ImageWatch(store=store, writer=writer, clock=clock, wake=self._wake)
+        self.trust = TrustSync(writer=writer, clock=clock)
+        self.usage = UsageCollector(
+            store=store, clock=clock, heartbeat_period_seconds=lambda: self.nodes.period_seconds
+        )
+        self._rotation_notices = WakeQueue(self._notify, per_second=ROTATION_NOTICES_PER_SECOND)
+        self._assignment_listeners: dict[str, set[Callable[[WakeReason], None]]] = {}
+        self._session_listeners: dict[str, set[Callable[[], None]]] = {}
+        """By node: the callbacks that notify its sessions of a changed role or manager list."""
+        self._must_notify_all = asyncio.Event()
+        self.assigner_slots = asyncio.Semaphore(CONCURRENT_ASSIGNERS_MAX)
+        self.specs = EncodedSpecs()
+        self.floating: dict[str, FloatingAssignment] = {}
+        """The assignments of the floating address, by node."""
+        self._pressure = PlacementPressure()
+        self._managers = _managers(store.view)
+
+    @property
+    def managers(self) -> tuple[pb.ManagerAddress, ...]:
+        """The managers' addresses, cached because every session sends them."""
+        return self._managers
+
+    async def run(self) -> None:
+        """Run until cancelled, and then end every session."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self.nodes.run(), name="node-watch")
+                group.create_task(self.reports.run(), name="report-writer")
+                group.create_task(self._route(), name="assignment-router")
+                group.create_task(self._notify_all(), name="session-notifier")
+                group.create_task(self.networks.run(), name="network-watch")
+                group.create_task(self.images.run(), name="image-watch")
+                group.create_task(self.usage.run(), name="usage-history")
+        finally:
+            try:
+                async for node_id in in_batches(tuple(self._session_listeners), at_once=SESSIONS_ENDED_PER_YIELD):
+                    self.nodes.end(node_id)
+            finally:
+                self.nodes.close()  # ends any remaining sessions, including those still being opened
+                self.reports.close()
+                self._rotation_notices.close()
+
+    # -- routing commits to sessions
+
+    async def _route(self) -> None:
+        while True:
+            snapshot, commits = self.store.view_and_watch()
+            self._managers = _managers(snapshot)
+            for node in snapshot.nodes():
+                self.nodes.admitted(node)  # does nothing if the node watch already tracks the node
+            self._must_notify_all.set()
+            self._assign_floating_address(snapshot)
+            with commits:
+                await self.networks.begin(snapshot, self.store.history())
+                self._wake_all(WakeReason.TASKS)
+                self._recheck_format()
+                try:
+                    events = 0
+                    async for commit in commits:
+                        events += len(commit.events)
+                        if events >= EVENTS_PER_YIELD:
+                            events = 0
+                            await asyncio.sleep(0)
+                        self.networks.follow(commit)
+                        for event in commit.events:
+                            self._route_event(event, commit.snapshot)
+                        self._assign_floating_address(commit.snapshot, commit.events)
+                except Overrun:
+                    log.warning("the dispatcher fell behind the store; resyncing every session")
+
+    def _route_event(self, event: Event, snapshot: Snapshot) -> None:
+        if isinstance(event.object, Task):
+            if affects_assignments(event):
+                self._wake(event.object.node_id)
+            return
+        for node_id in nodes_with_changed_jobs(event, snapshot):
+            self._wake(node_id)
+        if isinstance(event.object, Service):
+            self.images.recheck_holders()
+            for node_id in nodes_with_changed_requirements(event, snapshot):
+                self._wake(node_id)
+            if replaces_in_place(event) or changes_logins(event):
+                for task in snapshot.tasks_of_service(event.object.id):
+                    self._wake(task.node_id)
+        elif isinstance(event.object, VolumeHome):
+            for location in (event.old, event.object):
+                if isinstance(location, VolumeHome):
+                    self._wake(location.node_id)
+        elif isinstance(event.object, ClusterImage):
+            self.images.recheck_holders()
+            for image in (event.old, event.object):
+                for holder_id in image.keepers if isinstance(image, ClusterImage) else ():
+                    self._wake(holder_id)
+        elif isinstance(event.object, Node):
+            self.images.recheck_holders()
+            if event.action != "update" and len(self._assignment_listeners) <= SMALL_CLUSTER_SESSIONS:
+                self._wake_all(WakeReason.TASKS)  # a single node does not listen for image peers
+            if event.action == "create":
+                self.nodes.admitted(event.object)
+            elif event.action == "delete":
+                self.networks.release(self.networks.releases.forget(event.object.id))
+                self.nodes.removed(event.object.id)
+            self._wake(event.object.id, WakeReason.NETWORKS)
+            if _role_fields(event.old) != _role_fields(event.object):
+                self._notify(event.object.id)
+            if (managers := _managers(snapshot)) != self._managers:
+                self._managers = managers
+                self._must_notify_all.set()
+        elif isinstance(event.object, Reboots):
+            for reboots in (event.old, event.object):
+                if isinstance(reboots, Reboots) and reboots.operation and reboots.operation.step:
+                    self._notify(reboots.operation.step.node_id)
+        elif isinstance(event.object, Cluster):
+            self._recheck_format()
+            if changes_logins(event) or _ticket_key(event.old) != _ticket_key(event.object):
+                self._wake_all(WakeReason.TASKS)
+            if changes_data_path_roles(event):
+                self._wake_all(WakeReason.NETWORKS)
+            if _trust_fields(event.old) != _trust_fields(event.object):
+                self._rotation_notices.add(self._session_listeners.keys())
+
+    def _assign_floating_address(self, snapshot: Snapshot, events: Sequence[Event] | None = None) -> None:
+        if not self.floating and (snapshot.cluster is None or not snapshot.cluster.floating_address):
+            return
+        if events is not None and not any(isinstance(event.object, Node | Cluster) for event in events):
+            return
+        from pyswarm.manager.core.dispatcher.floating_address import floating_assignments
+
+        previous, self.floating = self.floating, floating_assignments(snapshot)
+        for node_id in sorted(previous.keys() | self.floating.keys()):
+            if previous.get(node_id) != self.floating.get(node_id):
+                self._wake(node_id)
+
+    def _recheck_format(self) -> None:
+        """Write what had to wait for the last manager's upgrade, if that has happened."""
+        self.nodes.node_writer.recheck_format()
+        self.reports.recheck_format()
+
+    def _wake(self, node_id: str, cause: WakeReason = WakeReason.TASKS) -> None:
+        for callback in self._assignment_listeners.get(node_id, ()):
+            callback(cause)
+
+    def _wake_all(self, cause: WakeReason) -> None:
+        for node_id in self._assignment_listeners:
+            self._wake(node_id, cause)
+
+    def _notify(self, node_id: str) -> None:
+        for callback in self._session_listeners.get(node_id, ()):
+            callback()
+
+    async def _notify_all(self) -> None:
+        while True:
+            await self._must_notify_all.wait()
+            self._must_notify_all.clear()
+            async for node_id in in_batches(tuple(self._session_listeners), at_once=SESSIONS_NOTIFIED_PER_YIELD):
+                self._notify(node_id)
+
+    def listen(self, node_id: str, callback: Callable[[WakeReason], None]) -> Callable[[], None]:
+        """Call `callback` whenever the node's assignments may have changed; return a function that unsubscribes."""
+        return _add_listener(self._assignment_listeners, node_id, callback)
+
+    def listen_to_session_updates(self, node_id: str, callback: Callable[[], None]) -> Callable[[], None]:
+        """Call `callback` when the managers, the roots or the node's role change; return a function to unsubscribe."""
+        return _add_listener(self._session_listeners, node_id, callback)
+
+    @property
+    def assignment_interval_seconds(self) -> float:
+        """The minimum interval between two assignment messages to the same node."""
+        sessions = len(self._assignment_listeners)
+        factor = self._pressure.factor(now=self._clock.monotonic(), sessions=sessions)
+        return factor * sessions / ASSIGNMENTS_PER_SECOND_MAX
+
+    @property
+    def report_interval_seconds(self) -> float:
+        """The minimum interval between the response to a report and the node's next report."""
+        return max(len(self._assignment_listeners) / REPORTS_PER_SECOND_MAX, self.assignment_interval_seconds)
+
+    def count_placement_message(self) -> None:
+        """Count a message that assigns new tasks to a node. Many of them lengthen the intervals above."""
+        self._pressure.count_message(now=self._clock.monotonic(), sessions=len(self._assignment_listeners))
+
+    async def withdraw(self, node_id: str, session_id: str) -> None:
+        """Take a node's tasks out of load balancing; return once other nodes have applied that, or on timeout.
+
+        Raises SessionOver, and any error of the write.
+        """
+        self.nodes.check(node_id, session_id)
+        await self.reports.write(withdrawal_reports(self.store.view, node_id))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RELEASE_SECONDS):
+                await self.networks.until_applied(node_id, self.store.view)
+
+    async def drain(self, node_id: str, seconds: float | None) -> pb.DrainResponse:
+        """Drain a node at its own request and return the progress. Raises NotFound, and any error of the write."""
+        now = self._clock.now()
+        await self._writer.update(lambda snapshot: request_drain(snapshot, node_id, seconds=seconds, now=now))
+        snapshot = self.store.view
+        node = snapshot.node(node_id)
+        moving = volumes_moving_off(snapshot, node_id)
+        return pb.DrainResponse(
+            tasks=tasks_left_on(snapshot, node_id),
+            seconds_left=0.0 if node is None else eviction_deadline(snapshot, node) - now,
+            volumes=sorted({*cluster_volumes_on(snapshot, node_id), *moving}),
+            is_moving_volumes=bool(moving),
+        )
+
+    def count_heartbeat(self, caller: Caller, session_id: str) -> None:
+        """Count a message on a stream as a heartbeat of its node.
+
+        Raises SessionOver, and PermissionDenied for a caller whose stream is still open but who would no longer be
+        admitted.
+        """
+        if self._clock.now() > caller.expires_at:
+            raise PermissionDenied(
+                f"the certificate of node {caller.node_id} has expired", remedy="Renew it, or join the node again."
+            )
+        if self.store.view.node(caller.node_id) is None:
+            raise PermissionDenied(f"node {caller.node_id} was removed from the cluster", remedy=NodeRemoved.remedy)
+        self.nodes.beat(caller.node_id, session_id)
+
+
+def _managers(snapshot: Snapshot) -> tuple[pb.ManagerAddress, ...]:
+    return tuple(
+        pb.ManagerAddress(node_id=node.id, addr=node.manager_status.addr)
+        for node in snapshot.managers()
+        if node.manager_status is not None
+    )
+
+
+def _role_fields(node: object) -> tuple[object, ...]:
+    """Return the fields of a node that its sessions send to it."""
+    return (node.role, node.promotions) if isinstance(node, Node) else ()
+
+
+def _trust_fields(cluster: object) -> tuple[str, ...]:
+    """Return what a root rotation changes for nodes: the trusted roots and the one that signs."""
+    return (cluster.root_ca.bundle_pem, cluster.root_ca.certificate_pem) if isinstance(cluster, Cluster) else ()
+
+
+def _ticket_key(cluster: object) -> str:
+    return cluster.root_ca.ticket_key_pem if isinstance(cluster, Cluster) else ""
+
+
+def _add_listener(registry: dict[str, set[T]], node_id: str, listener: T) -> Callable[[], None]:
+    """Add a listener for a node; return a function that removes it."""
+    listeners = registry.setdefault(node_id, set())
+    listeners.add(listener)
+
+    def stop() -> None:
+        listeners.discard(listener)
+        if not listeners and registry.get(node_id) is listeners:
+            del registry[node_id]
+
+    return stop

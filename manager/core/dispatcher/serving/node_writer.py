@@ -1,0 +1,167 @@
+"""Write what the leader learns about nodes during their sessions: descriptions, network problems and conditions.
+
+A node is written only when something has changed, in batches with other nodes. Fields that older managers could not
+read are kept here for as long as the session lasts, and are written when the cluster's format is raised.
+"""
+
+import asyncio
+from itertools import islice
+
+from msgspec.structs import replace
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.manager.core.dispatcher.conditions import Conditions, merge_conditions
+from pyswarm.manager.core.dispatcher.networks.node_numbers import NUMBER_MAX, NodeNumbers
+from pyswarm.manager.core.dispatcher.serving.descriptions import description_for_format
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.formats import FORMAT, can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import NotLeader, Unavailable
+from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.networks import DataPath, FloatingStatus, NetworkTrouble
+from pyswarm.proto.model.objects import DOCKER_RUNTIME, Node, NodeDescription
+
+log = get_logger(__name__)
+
+BATCH_SIZE = 200
+
+WRITE_INTERVAL_SECONDS = 0.1
+"""The minimum interval between writes, also after a failed one: a flapping node must not fill the journal."""
+
+
+class NodeWriter:
+    """Queues node updates, which are written only while `run` is running."""
+
+    def __init__(self, *, store: Store, writer: Writer, clock: Clock) -> None:
+        self._store = store
+        self._writer = writer
+        self._clock = clock
+        self._numbers: NodeNumbers | None = None
+        self._format = _format_of(store.view)
+        self._descriptions: dict[str, NodeDescription] = {}
+        """The full description of each connected node whose description the cluster's format can store only in part."""
+        self._network_problems: dict[str, tuple[NetworkTrouble, ...]] = {}
+        self._floating: dict[str, FloatingStatus | None] = {}
+        self._reported: dict[str, Conditions] = {}
+        """By node, for open sessions: the conditions that its agent reports."""
+        self._observed: dict[str, dict[str, NodeCondition | None]] = {}
+        """By node and type: the conditions that this leader has found, or ruled out (None)."""
+        self._dirty: dict[str, None] = {}
+        """Nodes that may differ from what is stored, in the order in which they changed."""
+        self._is_due = asyncio.Event()
+
+    def opened(self, node_id: str, description: NodeDescription, conditions: Conditions) -> None:
+        """Record what a node reports when it opens a session. The caller writes it, through `with_description`."""
+        self._reported[node_id] = conditions
+        if description_for_format(description, _format_of(self._store.view)) != description:
+            self._descriptions[node_id] = description
+
+    def with_description(self, snapshot: Snapshot, node: Node, description: NodeDescription) -> Node:
+        """Return the node with its conditions, as much of `description` as may be stored, and a number for the mesh."""
+        description, number = description_for_format(description, _format_of(snapshot)), node.number
+        path = description.data_path
+        if not number and (path is not None or description.runtime == DOCKER_RUNTIME):
+            self._numbers = self._numbers or NodeNumbers(snapshot)
+            number = self._numbers.number_for(snapshot, node.id)
+            if not number and path is not None:
+                path = DataPath(routed=path.routed, lacks=f"all {NUMBER_MAX:,} node numbers are in use")
+                description = replace(description, data_path=path)
+        return self._with_conditions(snapshot, replace(node, number=number, description=description))
+
+    def note_network_problems(self, node_id: str, problems: tuple[NetworkTrouble, ...]) -> None:
+        self._network_problems[node_id] = problems
+        self.mark_dirty(node_id)
+
+    def note_floating_status(self, node_id: str, status: FloatingStatus | None) -> None:
+        if status is not None:
+            from pyswarm.manager.core.dispatcher.floating_address import sanitize_floating_status
+
+            status = sanitize_floating_status(status)
+        self._floating[node_id] = status
+        self.mark_dirty(node_id)
+
+    def report_conditions(self, node_id: str, conditions: Conditions) -> None:
+        """Replace the conditions that a node's agent reports."""
+        self._reported[node_id] = conditions
+        self.mark_dirty(node_id)
+
+    def observe_condition(self, node_id: str, type: str, condition: NodeCondition | None) -> None:
+        """Set or clear a condition that only the leader can observe. Until then, an earlier leader's finding stays."""
+        self._observed.setdefault(node_id, {})[type] = condition
+        self.mark_dirty(node_id)
+
+    def mark_dirty(self, node_id: str) -> None:
+        self._dirty[node_id] = None
+        self._is_due.set()
+
+    def ended(self, node_id: str) -> None:
+        """Forget what a node reported: its next session reports it again. Its last conditions stay stored."""
+        self._descriptions.pop(node_id, None)
+        self._network_problems.pop(node_id, None)
+        self._floating.pop(node_id, None)
+        self._reported.pop(node_id, None)
+
+    def removed(self, node_id: str) -> None:
+        self._observed.pop(node_id, None)
+
+    def recheck_format(self) -> None:
+        """Mark all tracked nodes as dirty if the cluster's format has been raised."""
+        if (current := _format_of(self._store.view)) != self._format:
+            self._format = current
+            for node_id in (*self._reported, *self._observed):
+                self.mark_dirty(node_id)
+
+    async def run(self) -> None:
+        while True:
+            await self._is_due.wait()
+            self._is_due.clear()
+            while self._dirty:
+                changes = self._next_changes(self._store.view)
+                try:
+                    await self._writer.write_batch(changes)
+                except (NotLeader, Unavailable) as error:
+                    log.warning("failed to write node status; retrying", nodes=len(changes), reason=error.message)
+                await asyncio.sleep(WRITE_INTERVAL_SECONDS if changes else 0)
+
+    def _next_changes(self, snapshot: Snapshot) -> list[Change]:
+        """Return the updates for one batch. A node stays dirty until the store matches."""
+        changes: list[Change] = []
+        for node_id in tuple(islice(self._dirty, BATCH_SIZE)):
+            del self._dirty[node_id]
+            node = snapshot.node(node_id)
+            if node is not None and (changed := self._up_to_date(snapshot, node)) != node:
+                changes.append(Update(changed))
+                self._dirty[node_id] = None  # at the end, so that nodes that keep changing do not starve the others
+        return changes
+
+    def _up_to_date(self, snapshot: Snapshot, node: Node) -> Node:
+        if (
+            node.id in self._network_problems
+            and not is_lost(node)
+            and can_store(snapshot, "NodeStatus.network_troubles")
+        ):
+            node = replace(node, status=replace(node.status, network_troubles=self._network_problems[node.id]))
+        if node.id in self._floating and can_store(snapshot, "Node.floating"):
+            node = replace(node, floating=self._floating[node.id])
+        if node.id in self._descriptions:
+            return self.with_description(snapshot, node, self._descriptions[node.id])
+        return self._with_conditions(snapshot, node)
+
+    def _with_conditions(self, snapshot: Snapshot, node: Node) -> Node:
+        if not can_store(snapshot, "NodeStatus.conditions"):
+            return node
+        conditions = merge_conditions(
+            node.status.conditions,
+            reported=self._reported.get(node.id),
+            observed=self._observed.get(node.id, {}),
+            now=self._clock.now(),
+        )
+        return replace(node, status=replace(node.status, conditions=conditions))
+
+
+def _format_of(snapshot: Snapshot) -> int:
+    return FORMAT if snapshot.cluster is None else snapshot.cluster.format

@@ -1,0 +1,70 @@
+"""Encode a node's volume jobs, and find the nodes whose jobs an event changes (pure)."""
+
+from collections.abc import Iterator
+
+from pyswarm.manager.store.kinds import YES, nodes_with_data
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.objects import Node, Secret, Service
+from pyswarm.proto.model.spec import images_of
+from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation
+
+
+def encoded_jobs_on(snapshot: Snapshot, node_id: str) -> dict[str, bytes]:
+    """Return a node's jobs by id. Equal jobs have equal bytes, so that a resumed session is not sent them again."""
+    if not snapshot.ids_by(VolumeOperation, "node", node_id) and not snapshot.ids_by(ManagedVolume, "node", node_id):
+        return {}
+    from pyswarm.manager.features.volumes.jobs import can_run_jobs, jobs_on
+
+    if not can_run_jobs(snapshot, node_id):
+        return {}
+    return {job.id: job.SerializeToString(deterministic=True) for job in jobs_on(snapshot, node_id)}
+
+
+def relocated_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[str]:
+    """Yield the names of the volumes that were moved or restored onto a node. They may not have had a task yet."""
+    for volume in snapshot.found_by(ManagedVolume, "node", node_id):
+        if volume.node_id == node_id and volume.relocated_at and volume.cluster is None:
+            yield volume.name
+
+
+def arriving_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, Service]]:
+    """Yield the images that a node pulls while cluster volumes move to it, each with a service that runs it."""
+    for operation in snapshot.found_by(VolumeOperation, "node", node_id):
+        if operation.images and operation.destination_node_id == node_id:
+            from pyswarm.manager.features.volumes.sets import services_using
+
+            for service in services_using(snapshot, [part.name for part in operation.volumes], node_id):
+                for image in images_of(service.spec.task_template):
+                    if image in operation.images:
+                        yield image, service
+
+
+def nodes_with_changed_jobs(event: Event, snapshot: Snapshot) -> set[str]:
+    """Return the nodes whose jobs or relocated volumes an event may change. `snapshot` includes the event."""
+    node_ids: set[str] = set()
+    if event.kind not in ("operation", "volume", "node", "target", "secret"):
+        return node_ids  # the dispatcher asks about every event
+    for record in (event.old, event.object):
+        if isinstance(record, VolumeOperation):
+            node_ids.update((record.source_node_id, record.destination_node_id))
+            for volume in filter(None, (snapshot.find(ManagedVolume, part.volume_id) for part in record.volumes)):
+                node_ids.update(nodes_with_data(volume))
+        elif isinstance(record, ManagedVolume):
+            node_ids.update(nodes_with_data(record))
+    if _changes_peer(event):
+        for volume in snapshot.found_by(ManagedVolume, "node", event.object.id):
+            node_ids.update(nodes_with_data(volume))
+    if node_ids or isinstance(event.object, BackupTarget | Secret) or _changes_peer(event):
+        # Few operations run at a time, so it is not worth finding those that use this record.
+        for operation in snapshot.found_by(VolumeOperation, "running", YES):
+            node_ids.update((operation.source_node_id, operation.destination_node_id))
+    return node_ids - {""}
+
+
+def _changes_peer(event: Event) -> bool:
+    old, new = event.old, event.object
+    if not isinstance(new, Node):
+        return False
+    has_changed = isinstance(old, Node) and (old.status.addr, old.status.state) != (new.status.addr, new.status.state)
+    return has_changed or event.action == "delete"

@@ -1,0 +1,134 @@
+"""The leader loop's work queue: the services and nodes that commits have made dirty, and timed rechecks (no I/O).
+
+The cost of a commit is proportional to its events and the tasks of the nodes in them, not to the number of services.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from pyswarm.manager.core.orchestrator.revalidate import affects_decisions
+from pyswarm.manager.core.orchestrator.steady_state import stays_steady
+from pyswarm.manager.core.scheduler.volume_relocation import is_relocation
+from pyswarm.manager.core.tasks.conditions import blocking_types
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Commit, Event
+from pyswarm.proto.model.objects import Node, Revision, Scale, Service, Task, VolumeHome
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
+
+
+@dataclass
+class DirtySet:
+    services: set[str] = field(default_factory=set)
+    nodes: set[str] = field(default_factory=set)
+    """Nodes that may be overcommitted: their reservations may exceed their resources."""
+    recheck_at: dict[str, float] = field(default_factory=dict)
+    """By service: when to recheck it even if nothing is written."""
+    steady: set[str] = field(default_factory=set)
+    """Services that were steady at their last reconciliation. Progress of their tasks does not make them dirty."""
+    _depends_on_all_nodes: set[str] = field(default_factory=set)
+    """Services that a change of any node affects, whether or not the node has one of their tasks."""
+    _waiting_on: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+    """Services that wait for a dependency before they start, by the dependency's name."""
+
+    def mark_all(self, snapshot: Snapshot) -> None:
+        """Mark everything as dirty, for the initial pass."""
+        for service in snapshot.services():
+            self._mark_service(service)
+        self.services |= snapshot.services_with_tasks()
+        self.services |= {r.service_id for r in snapshot.revisions()}
+        self.nodes |= {node.id for node in snapshot.nodes()}
+
+    def mark_commit(self, commit: Commit) -> None:
+        has_node_changed = False
+        for event in commit.events:
+            subject = event.object
+            if isinstance(subject, Service):
+                self._mark_service(subject, exists=event.action != "delete")
+                self._mark_dependents(subject)
+            elif isinstance(subject, Revision) or (isinstance(subject, Task) and self._affects_service(event, commit)):
+                self.services.add(subject.service_id)
+            elif isinstance(subject, Node) and not _is_same_for_placement(event.old, subject):
+                has_node_changed = True
+                self._mark_node(subject, event.old, commit.snapshot)
+            elif isinstance(subject, Scale):
+                self.services.add(subject.id)
+            elif isinstance(subject, VolumeOperation) and (subject.holds_tasks or subject.kind is OperationKind.MOVE):
+                self._mark_services_on((subject.source_node_id, subject.destination_node_id), commit.snapshot)
+            elif isinstance(subject, ManagedVolume) and subject.cluster and isinstance(event.old, ManagedVolume):
+                self._mark_services_on((event.old.node_id,), commit.snapshot)
+            elif isinstance(subject, ManagedVolume) and is_relocation(event.old, subject):
+                self._mark_services_on(subject.former_node_ids, commit.snapshot)
+            if self._waiting_on and isinstance(subject, Task):
+                # A task's progress may matter to dependent services even if it does not to its own.
+                self._mark_dependents(commit.snapshot.service(subject.service_id))
+        if has_node_changed:
+            self.services |= self._depends_on_all_nodes.union(*self._waiting_on.values())
+
+    def _affects_service(self, event: Event, commit: Commit) -> bool:
+        """Whether a task event may change the decisions about the task's service."""
+        old, new = event.old, event.object
+        if event.action != "update" or not (isinstance(old, Task) and isinstance(new, Task)):
+            return True
+        if new.service_id in self.steady and stays_steady(commit.snapshot, old, new):
+            return False
+        return affects_decisions(old, new)
+
+    def _mark_service(self, service: Service, *, exists: bool = True) -> None:
+        self.services.add(service.id)
+        if exists and (service.spec.mode.is_per_node or service.spec.move_config.rebalances):
+            self._depends_on_all_nodes.add(service.id)
+        else:
+            self._depends_on_all_nodes.discard(service.id)
+        for dependency in service.spec.depends_on:
+            name = dependency.service.casefold()
+            if exists and service.hold is not None:
+                self._waiting_on[name].add(service.id)
+            elif name in self._waiting_on:
+                self._waiting_on[name].discard(service.id)
+                if not self._waiting_on[name]:
+                    del self._waiting_on[name]
+
+    def _mark_dependents(self, service: Service | None) -> None:
+        if service is not None:
+            self.services |= self._waiting_on.get(service.spec.name.casefold(), set())
+
+    def _mark_node(self, node: Node, old: object, snapshot: Snapshot) -> None:
+        if not isinstance(old, Node) or old.description.resources != node.description.resources:
+            self.nodes.add(node.id)
+        self.services |= {task.service_id for task in snapshot.tasks_of_node(node.id)}
+
+    def _mark_services_on(self, node_ids: Iterable[str], snapshot: Snapshot) -> None:
+        """Mark the services that have tasks or data on these nodes."""
+        for node_id in filter(None, node_ids):
+            self.services |= {task.service_id for task in snapshot.tasks_of_node(node_id)}
+            names = {id.rpartition(".")[0] for id in snapshot.ids_by(VolumeHome, "node", node_id)}
+            self.services |= {service.id for service in map(snapshot.service_by_name, names) if service is not None}
+
+    def mark_due(self, now: float) -> None:
+        for service_id in [s for s, due_at in self.recheck_at.items() if due_at <= now]:
+            del self.recheck_at[service_id]
+            self.services.add(service_id)
+
+    def next_recheck_at(self) -> float | None:
+        return min(self.recheck_at.values(), default=None)
+
+    def __bool__(self) -> bool:
+        return bool(self.services) or bool(self.nodes)
+
+
+def _is_same_for_placement(old: object, new: Node) -> bool:
+    return isinstance(old, Node) and placement_fields(old) == placement_fields(new)
+
+
+def placement_fields(node: Node) -> tuple[object, ...]:
+    status = node.status
+    return (
+        node.spec,
+        node.availability_since,
+        node.role,
+        status.state,
+        status.addr,
+        node.description,
+        blocking_types(node),
+    )

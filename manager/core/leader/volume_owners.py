@@ -1,0 +1,61 @@
+"""The leader's loop that records the owners of volumes. manager/core/ownership/volume_owners.py decides."""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+from pyswarm.common.log import get_logger
+from pyswarm.manager.core.leader.offload import Offload
+from pyswarm.manager.core.ownership.volume_owners import record_owners
+from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.transition import Event
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import NotLeader, Unavailable
+from pyswarm.proto.model.objects import Cluster, Service
+from pyswarm.proto.model.spec import mounts_of
+
+log = get_logger(__name__)
+
+RETRY_SECONDS = 0.5
+
+
+async def maintain_volume_owners(store: Store, writer: Writer, offload: Offload) -> None:
+    while True:
+        try:
+            await _follow(store, writer, offload)
+        except Overrun:
+            log.debug("fell behind the store; rechecking the owners of volumes")
+        except (NotLeader, Unavailable) as error:
+            # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
+            log.warning("failed to record the owners of volumes; retrying", reason=error.message)
+            await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _follow(store: Store, writer: Writer, offload: Offload) -> None:
+    """Check all services, then those that change. Returns when all must be checked again."""
+    snapshot, commits = store.view_and_watch(("service", "cluster"))
+    with commits:
+        services: Iterable[Service] = snapshot.services()
+        count = snapshot.count("service")
+        while True:
+            if count:
+                plan = await offload(partial(record_owners, store.view, services), tasks=count)
+                if plan.changes and (await writer.write_batch(plan.changes)).conflicted_parts:
+                    return
+            events = [event for commit in await commits.next_batch() for event in commit.events]
+            if any(map(_changes_store_format, events)):
+                return
+            services = [service for event in events for service in _with_changed_spec(event)]
+            count = len(services)
+
+
+def _changes_store_format(event: Event) -> bool:
+    new, old = event.object, event.old
+    return isinstance(new, Cluster) and isinstance(old, Cluster) and new.format != old.format
+
+
+def _with_changed_spec(event: Event) -> Iterator[Service]:
+    """Yield the old and the new service, each only if it has mounts."""
+    versions = [service for service in (event.old, event.object) if isinstance(service, Service)]
+    if event.action != "update" or len(versions) < 2 or versions[0].spec != versions[1].spec:
+        yield from (service for service in versions if mounts_of(service.spec.task_template))

@@ -1,0 +1,348 @@
+"""Plan the control API's writes of services: create, update, roll back, pause and remove (pure).
+
+Specs arrive validated (common/validation/specs.py). What depends on the rest of the cluster is checked here: names,
+ports, networks and versions. Stacks are handled in stacks.py.
+"""
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.rules.agent_features import SPEC_TEMPLATES, template_features
+from pyswarm.common.rules.windows import check_windows_settings
+from pyswarm.common.specs.autoscale import manual_scaling_error
+from pyswarm.common.specs.backup_labels import labelled_mounts, policy_of
+from pyswarm.common.specs.image_mounts import service_without_seeds
+from pyswarm.common.specs.volume_options import CLUSTER
+from pyswarm.manager.core.allocator.ports import allocate_ports
+from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
+from pyswarm.manager.core.operations.cluster_volumes import with_cluster_volumes
+from pyswarm.manager.core.operations.network_references import restore_removed_networks, with_networks
+from pyswarm.manager.core.operations.secrets import with_preconditions, with_references
+from pyswarm.manager.core.orchestrator.jobs import completed_slots
+from pyswarm.manager.core.orchestrator.replica_count import desired_replicas, scale_changes, with_current_count
+from pyswarm.manager.core.orchestrator.slots import NewId
+from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
+from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
+from pyswarm.manager.core.tasks.node_support import NodeSupport
+from pyswarm.manager.core.tasks.placement import is_eligible
+from pyswarm.manager.features.routes.network import PROXY_NETWORK, without_proxy_network
+from pyswarm.manager.features.routes.ownership import check_unmanaged
+from pyswarm.manager.features.routes.table import has_routes_after
+from pyswarm.manager.features.routes.writes import finish_routes, prepare_proxy_network, with_proxy_network_kept
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.store.formats import NotUpgradedYet, can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence, Reason
+from pyswarm.proto.model.objects import (
+    AS_SENT_BYTES_MAX,
+    AsSent,
+    CronStatus,
+    Hold,
+    JobStatus,
+    Node,
+    Service,
+    UpdateStatus,
+)
+from pyswarm.proto.model.spec import ServiceSpec, mounts_of, payload_ids_of
+from pyswarm.proto.model.states import Availability, NodeState, UpdateState
+
+
+def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_sent: AsSent | None = None) -> Plan:
+    """Raises AlreadyExists when the name or a port is taken."""
+    spec = with_networks(snapshot, with_references(snapshot, spec))
+    existing = snapshot.service_by_name(spec.name)
+    if existing is not None:
+        raise AlreadyExists(
+            f"a service called {existing.spec.name} already exists",
+            remedy=f"Choose another name, or change it with `pyswarm service update {existing.spec.name}`.",
+            reason=Reason.NAME_TAKEN,
+        )
+    pending, network = prepare_proxy_network(snapshot, (spec,))
+    service = replace(new_service(pending, spec, new_id), as_sent=_storable(snapshot, as_sent))
+    created = finish_routes(snapshot, (*created_service(snapshot, service), *network))
+    changes = with_preconditions(snapshot, with_cluster_volumes(snapshot, created))
+    return Plan(changes, why=f"service {spec.name} was created")
+
+
+def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
+    """Return a service of this spec, with its ports and addresses; `created_service` writes it."""
+    check_windows_settings(spec)
+    _check_format(snapshot, spec)
+    _check_backup_targets(snapshot, spec, None)
+    runs_immediately = spec.mode.is_job and spec.schedule is None
+    job_status = JobStatus(iteration=1) if runs_immediately else JobStatus()
+    return Service(
+        id=new_id(),
+        spec=spec,
+        spec_version=1,
+        ports=allocate_ports(snapshot, spec, None),
+        job_status=job_status,
+        cron=CronStatus(forced=spec.task_template.force_update),  # the schedule starts when it is first reconciled
+        hold=Hold() if spec.depends_on else None,
+        virtual_addresses=allocate_virtual_ips(snapshot, spec, None),
+    )
+
+
+def created_service(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
+    return (Create(service), Create(revision_for(service)), *scale_changes(snapshot, service))
+
+
+def update_service(
+    snapshot: Snapshot,
+    service_id: str,
+    version: int,
+    spec: ServiceSpec,
+    *,
+    rollback: bool = False,
+    as_sent: AsSent | None = None,
+    has_login: bool = False,
+) -> Plan:
+    """Raises OutOfSequence if the service is not at `version`, and InvalidArgument if an immutable field changes.
+
+    Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged service keeps its
+    previous spec. The same applies to an update that only replaces the registry login (`has_login`).
+    """
+    service = _require_service(snapshot, service_id, version)
+    if rollback:
+        if service.previous_spec is None:
+            raise FailedPrecondition(
+                f"service {service.spec.name} has no previous spec to roll back to",
+                remedy="Only the last update of a service can be rolled back, once.",
+            )
+        spec = with_current_count(snapshot, service, service.previous_spec)
+    elif service.spec.autoscale and spec.autoscale and spec.mode.replicated and spec.mode != service.spec.mode:
+        raise manual_scaling_error(service.spec)
+    is_on_proxy_network = PROXY_NETWORK in service.spec.task_template.networks
+    if is_on_proxy_network or rollback:
+        spec = without_proxy_network(spec)
+    pending, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
+    spec = with_networks(pending, with_references(snapshot, spec), is_rollback=rollback)
+    if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
+        spec = with_proxy_network_kept(service, spec)
+    check_immutable_fields(service, spec)
+    if (as_sent is not None or has_login) and spec == service.spec and not rollback:
+        return Plan((), why=f"service {spec.name} is unchanged")
+    pending, network = prepare_proxy_network(snapshot, (spec,))
+    changed = changed_service(pending, service, spec, rollback=rollback, as_sent=_storable(snapshot, as_sent))
+    changes = with_cluster_volumes(snapshot, finish_routes(snapshot, (*changed, *restored, *network)))
+    return Plan(with_preconditions(snapshot, changes), why=f"service {spec.name} was updated")
+
+
+def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:
+    """Return the record of the client's original spec if it can be stored. Without it, inspect shows the defaults."""
+    if as_sent is None or len(as_sent.kept) + len(as_sent.spec_hash) > AS_SENT_BYTES_MAX:
+        return None
+    return as_sent if can_store(snapshot, "Service.as_sent") else None
+
+
+def _check_format(snapshot: Snapshot, spec: ServiceSpec) -> None:
+    """Raise NotUpgradedYet if the spec uses something that not all managers support."""
+    if spec.autoscale is not None and not can_store(snapshot, "ServiceSpec.autoscale"):
+        raise NotUpgradedYet(f"service {spec.name}: autoscaling is not available until all managers are upgraded")
+    # Without the nodes' features no node is eligible, and an older leader might choose an agent that is too old.
+    features = () if can_store(snapshot, "NodeDescription.features") else template_features(spec.task_template)
+    if features == (SPEC_TEMPLATES,):
+        raise NotUpgradedYet(
+            f"service {spec.name}: Go templates are not available until all managers are upgraded",
+            remedy="Use plain placeholders such as {{.Task.Slot}}, or upgrade the remaining managers.",
+        )
+    if features:
+        raise NotUpgradedYet(
+            f"service {spec.name} needs features that are not available until all managers are upgraded: "
+            f"{', '.join(features)}"
+        )
+
+
+def _check_backup_targets(snapshot: Snapshot, spec: ServiceSpec, old: Service | None) -> None:
+    """Raise FailedPrecondition if a volume's label newly names a target that does not exist."""
+    for mount in labelled_mounts(spec.task_template):
+        target = policy_of(mount).target
+        old_mounts = labelled_mounts(old.spec.task_template) if old is not None else ()
+        if snapshot.get("target", target) is None and all(policy_of(m).target != target for m in old_mounts):
+            raise FailedPrecondition(
+                f"service {spec.name}: the backup target {target} of volume {mount.source} does not exist",
+                remedy="Create it with `pyswarm volume target create`, or name one of `pyswarm volume target ls`.",
+            )
+
+
+def uses_shared_resources(spec: ServiceSpec) -> bool:
+    """Whether validating a spec depends on other ports, routes, secrets, configs, networks or cluster volumes."""
+    template = spec.task_template
+    mounts = mounts_of(template)
+    if mounts and any(mount.volume is not None and mount.volume.driver == CLUSTER for mount in mounts):
+        return True
+    endpoint = spec.endpoint_spec
+    return bool(endpoint.ports or endpoint.routes or template.networks or payload_ids_of(template))
+
+
+def pause_or_resume_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
+    """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
+
+    Raises FailedPrecondition when there is nothing to pause or resume, and OutOfSequence like `update_service`.
+    """
+    service = _require_service(snapshot, service_id, version)
+    state = service.update_status.state
+    transitions = RESUMES if resume else PAUSES
+    if state not in transitions:
+        expected_state = "paused" if resume else "under way"
+        raise FailedPrecondition(
+            f"no update of service {service.spec.name} is {expected_state}",
+            remedy=f"`pyswarm service inspect --pretty {service.spec.name}` shows its update status.",
+        )
+    # Only failures of tasks created since `started_at` count against an update.
+    status = UpdateStatus(transitions[state], now if resume else service.update_status.started_at)
+    status = replace(status, message="resumed by request" if resume else "paused by request")
+    return Plan((Update(replace(service, update_status=status)),), why=f"the update of {service.spec.name} was held")
+
+
+PAUSES = {
+    UpdateState.UPDATING: UpdateState.PAUSED,
+    UpdateState.ROLLBACK_STARTED: UpdateState.ROLLBACK_PAUSED,
+}
+RESUMES = {paused: under_way for under_way, paused in PAUSES.items()}
+
+
+def check_immutable_fields(service: Service, spec: ServiceSpec) -> None:
+    """Raise InvalidArgument if `spec` changes the service's name or mode."""
+    if spec.name != service.spec.name:
+        raise InvalidArgument("a service cannot be renamed", remedy="Create a new service and remove the old one.")
+    if spec.mode.name != service.spec.mode.name:
+        raise InvalidArgument(
+            f"service {spec.name} is {service.spec.mode.name} and cannot become {spec.mode.name}",
+            remedy="Remove it and create it again.",
+        )
+
+
+def changed_service(
+    snapshot: Snapshot, service: Service, spec: ServiceSpec, *, rollback: bool, as_sent: AsSent | None = None
+) -> tuple[Change, ...]:
+    """Return the changes that give a service another spec: a new revision only if its tasks are affected."""
+    check_windows_settings(spec)
+    _check_format(snapshot, spec)
+    if not rollback:
+        _check_backup_targets(snapshot, spec, service)
+    ports = allocate_ports(snapshot, spec, service)
+    affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
+    is_job = spec.mode.is_job
+    unseeded, unseeded_before = service_without_seeds(spec), service_without_seeds(service.spec)
+    has_changed = replace(unseeded, depends_on=()) != replace(unseeded_before, depends_on=())
+    previous_spec = service.spec if affects_tasks else _rollback_spec(service, spec)
+    begins_update = affects_tasks and not is_job
+    if affects_tasks and unseeded == unseeded_before and not rollback:
+        # A change of seed images is no version to go back to, and must not expose a finished update to a rollback.
+        previous_spec = service.previous_spec or previous_spec
+        begins_update &= service.update_status.state is not UpdateState.COMPLETED
+    runs_again = is_job and spec.schedule is None and has_changed
+    keeps_schedule = spec.schedule == service.spec.schedule
+    state = UpdateState.ROLLBACK_STARTED if rollback else UpdateState.UNSET
+    changed = replace(
+        service,
+        spec=spec,
+        as_sent=as_sent,
+        previous_spec=previous_spec,
+        ports=ports,
+        virtual_addresses=allocate_virtual_ips(snapshot, spec, service),
+        spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,
+        # Only a change of tasks begins an update; the reconciler stamps its start.
+        update_status=UpdateStatus(state) if begins_update else service.update_status,
+        # Any change runs a job again (SwarmKit controlapi/service.go), unless it has a schedule, or only its
+        # dependencies or seed images have changed.
+        job_status=JobStatus(iteration=service.job_status.iteration + 1) if runs_again else service.job_status,
+        runs=() if runs_again else service.runs,
+        cron=service.cron if keeps_schedule else CronStatus(forced=_last_force_update(service)),
+    )
+    revisions = (Create(revision_for(changed)),) if affects_tasks else ()
+    return (Update(changed), *revisions, *scale_changes(snapshot, changed))
+
+
+def _last_force_update(service: Service) -> int:
+    """Return the `force_update` counter as of the last forced run. A job without a schedule ran immediately."""
+    return service.cron.forced if service.spec.schedule is not None else service.spec.task_template.force_update
+
+
+IN_PROGRESS = (UpdateState.UNSET, UpdateState.UPDATING, UpdateState.PAUSED)
+"""States in which an update's new tasks are not yet known to work. UNSET means that it is about to begin."""
+
+
+def _rollback_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
+    """Return the previous spec of a service whose tasks are not affected by its change to `spec`.
+
+    While an update is in progress, that is still what ran before the update, at the new scale. Otherwise a service that
+    is scaled meanwhile would be rolled back to the very version that fails.
+    """
+    previous, current = service.previous_spec, service.spec
+    if previous is None or service.update_status.state not in IN_PROGRESS:
+        return current
+    endpoint = replace(previous.endpoint_spec, routes=current.endpoint_spec.routes)  # routes alone start no update
+    if (previous.task_template, endpoint) == (current.task_template, current.endpoint_spec):
+        return current
+    return replace(spec, task_template=previous.task_template, endpoint_spec=previous.endpoint_spec)
+
+
+def remove_service(snapshot: Snapshot, service_id: str) -> Plan:
+    """Delete a service at once. The reaper then stops its tasks and deletes them.
+
+    The tasks are not part of the plan: they may not fit one write, and every status report would conflict with it.
+    """
+    service = _require_service(snapshot, service_id)
+    check_unmanaged(service)
+    changes = (*removed_service(service), *prune_volume_locations(snapshot, (service,)))
+    return Plan(changes, why=f"service {service.spec.name} was removed")
+
+
+def removed_service(service: Service) -> tuple[Change, ...]:
+    scales = () if service.spec.autoscale is None else (Delete("scale", service.id),)
+    return (Delete("service", service.id, service.version), *scales)
+
+
+def _require_service(snapshot: Snapshot, service_id: str, version: int = 0) -> Service:
+    service = snapshot.service(service_id)
+    if service is None:
+        raise NotFound(f"no such service: {service_id}", remedy="`pyswarm service ls` lists them.")
+    if version and service.version != version:
+        raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
+    return service
+
+
+class ReplicaCounts(Struct, frozen=True):
+    """What `service ls` shows as REPLICAS; `completed` counts the tasks of a job's current run."""
+
+    running: int
+    desired: int
+    completed: int = 0
+
+
+def service_counts(snapshot: Snapshot, service: Service) -> ReplicaCounts:
+    # A task on a lost node stays RUNNING in the store, because no agent can correct it.
+    running = snapshot.running_of_service(service.id)
+    mode = service.spec.mode
+    if mode.replicated is not None:
+        return ReplicaCounts(running, desired_replicas(snapshot, service))
+    if mode.global_mode is not None:
+        return ReplicaCounts(running, len(_nodes_to_run_on(snapshot, service)))
+    tasks = snapshot.tasks_of_service(service.id)
+    live = sum([t.is_live for t in tasks])
+    completed = len(completed_slots(service, tasks))
+    if service.spec.schedule is not None and not service.job_status.is_active:
+        return ReplicaCounts(running, 0, completed)
+    if mode.replicated_job is not None:
+        remaining = mode.replicated_job.total_completions - completed
+        return ReplicaCounts(running, min(remaining, mode.replicated_job.max_concurrent or remaining), completed)
+    return ReplicaCounts(running, live, completed)
+
+
+def _nodes_to_run_on(snapshot: Snapshot, service: Service) -> list[Node]:
+    """Return the nodes that a global service should run on, whether or not they have its tasks yet."""
+    constraints = service.spec.task_template.placement.constraints
+    occupied = {task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
+    supports = NodeSupport(snapshot, service)
+    # A paused node keeps its tasks, but gets no new ones.
+    return [
+        node
+        for node in snapshot.nodes()
+        if is_eligible(node, constraints) and (node.id in occupied or (_accepts_new_tasks(node) and supports(node)))
+    ]
+
+
+def _accepts_new_tasks(node: Node) -> bool:
+    return node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY

@@ -1,0 +1,370 @@
+"""Plan the deployment, removal and rollback of a stack (pure).
+
+A stack is changed by one plan, and so atomically. Its current and its previous deployment are stored: a rollback
+deploys the previous one, restores services that were removed and removes those that were new. Its networks are created
+and removed in the same plan (stack_networks.py), so no service ever lacks one. stack_history.py keeps the record.
+"""
+
+from collections.abc import Collection, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.rules.platforms import admits_platform, has_same_images, reusable_platforms, with_platforms
+from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
+from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
+from pyswarm.manager.core.operations.cluster_volumes import cluster_volume_steps
+from pyswarm.manager.core.operations.network_references import with_networks
+from pyswarm.manager.core.operations.networks import NetworkStep
+from pyswarm.manager.core.operations.payload_removal import remove_payload
+from pyswarm.manager.core.operations.secret_rotation import base_name
+from pyswarm.manager.core.operations.secrets import (
+    kind_of_payload,
+    payloads_of_stack,
+    with_preconditions,
+    with_references,
+)
+from pyswarm.manager.core.operations.services import (
+    changed_service,
+    check_immutable_fields,
+    created_service,
+    new_service,
+    removed_service,
+)
+from pyswarm.manager.core.operations.stack_history import after_deploy, after_undo, with_retained, with_running_versions
+from pyswarm.manager.core.operations.stack_networks import (
+    apply_networks,
+    check_no_implicit_detach,
+    drop_networks,
+    networks_of_stack,
+)
+from pyswarm.manager.core.operations.stack_payloads import (
+    PayloadStep,
+    apply_payloads,
+    outlives_stack,
+    prune_replaced,
+    restore_payloads,
+)
+from pyswarm.manager.core.orchestrator.replica_count import desired_replicas, with_current_count
+from pyswarm.manager.core.orchestrator.slots import NewId
+from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
+from pyswarm.manager.features.routes.table import has_routes_after, routed_services
+from pyswarm.manager.features.routes.writes import finish_routes, prepare_proxy_network, with_proxy_network_kept
+from pyswarm.manager.hidden_names import mask_names
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import STACK_LABEL, Deployment, Service, Stack
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
+from pyswarm.proto.model.states import TaskState
+
+
+class StackChange(Struct, frozen=True):
+    """What an apply did to one object; `action` is created, updated, unchanged or removed.
+
+    "kept" is for a network that could not be pruned because others use it, and for a secret whose stored content stays.
+    A `local` volume that becomes a cluster volume is converted.
+    """
+
+    id: str
+    name: str
+    action: str
+    kind: str = "service"
+    warnings: tuple[str, ...] = ()
+
+
+class DeployOptions(Struct, frozen=True):
+    """What `pyswarm up` adds to a deploy. `ApplyStackRequest` describes the fields; services have their full names."""
+
+    retained_services: frozenset[str] = frozenset()
+    recreated_services: frozenset[str] = frozenset()
+    is_undoable: bool = False
+    amends: bool = False
+    may_open_loopback_ports: bool = False
+
+
+_NO_OPTIONS = DeployOptions()
+
+StackDecision = tuple[Plan, tuple[StackChange, ...]]
+
+
+def apply_stack(
+    snapshot: Snapshot,
+    name: str,
+    specs: Sequence[ServiceSpec],
+    *,
+    payloads: Sequence[SecretSpec | ConfigSpec] = (),
+    policy: ContentPolicy = REFUSE_CHANGES,
+    networks: Sequence[NetworkSpec] = (),
+    leaves_networks: bool = True,
+    prune: bool,
+    options: DeployOptions = _NO_OPTIONS,
+    new_id: NewId,
+) -> StackDecision:
+    """Create, update and (with `prune`) remove services so that the stack matches `specs`.
+
+    `payloads` are the stack's secrets and configs. They and its `networks` are created atomically with the services.
+    With `prune`, networks that the stack no longer names are removed too. `leaves_networks` confirms that a service
+    may be detached from all of its networks; without it, such a deploy is rejected.
+
+    Raises AlreadyExists when a name belongs to a service outside the stack, and whatever creating or updating raises.
+    """
+    if not name:
+        raise InvalidArgument("the stack has no name", remedy="Name it: `pyswarm stack deploy -c FILE NAME`.")
+    if not can_store(snapshot, "ServiceSpec.depends_on"):
+        # While older managers remain, all services start at once.
+        specs = [replace(spec, depends_on=()) for spec in specs]
+    specs = [_with_stable_platforms(snapshot, spec) for spec in specs]
+    if not leaves_networks:
+        check_no_implicit_detach(snapshot, name, specs)
+    if not options.may_open_loopback_ports:
+        for spec in specs:
+            if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == name:
+                check_keeps_loopback_ports(service.spec, spec)
+    desired = {service_name.casefold() for service_name in (*(spec.name for spec in specs), *options.retained_services)}
+    to_remove = (
+        [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in desired] if prune else []
+    )
+    steps = apply_payloads(snapshot, payloads, policy, new_id=new_id)
+    changes, outcome, view = _plan_deploy(
+        snapshot, name, specs, steps, networks, to_remove=to_remove, recreated=options.recreated_services, new_id=new_id
+    )
+    if prune:
+        network_names = _names_of(networks)
+        obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() not in network_names]
+        _add_network_steps(drop_networks(view, obsolete), changes, outcome)
+    stack = snapshot.stack(name)
+    deployment = Deployment(tuple(specs), tuple(networks), _replaced_ids(steps))
+    record = after_deploy(
+        stack,
+        name,
+        with_retained(stack, deployment, options.retained_services),
+        is_undoable=options.is_undoable and can_store(snapshot, "Stack.earlier"),
+        amends=options.amends,
+    )
+    if options.is_undoable:
+        record = with_running_versions(snapshot, record)
+    changes += _record_and_prune(view, record, steps)
+    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
+
+
+def rollback_stack(snapshot: Snapshot, name: str, *, undo: bool = False, new_id: NewId) -> StackDecision:
+    """Roll the stack back to before its last deploy. A second rollback undoes the first.
+
+    With `undo`, an undoable deploy is forgotten instead, and a second rollback goes further back. Its passwords and
+    allow lists stay.
+
+    Raises NotFound for an unknown stack, and FailedPrecondition if there is no previous deploy.
+    """
+    stack = snapshot.stack(name)
+    if stack is None:
+        raise NotFound(f"no such stack: {name}", remedy="`pyswarm stack ls` lists them.")
+    if stack.deploys < 2:
+        raise FailedPrecondition(
+            f"stack {name} was deployed only once: there is no earlier version to roll back to",
+            remedy="To change the stack, correct its file and deploy it again.",
+        )
+    previous_names = {spec.name.casefold() for spec in stack.previous}
+    added_names = {spec.name.casefold() for spec in stack.services} - previous_names
+    to_remove = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() in added_names]
+    specs = [
+        with_current_count(snapshot, service, spec) if (service := snapshot.service_by_name(spec.name)) else spec
+        for spec in stack.previous
+    ]
+    if undo and (routed := [service for service in routed_services(snapshot) if service.stack == name]):
+        from pyswarm.manager.features.routes.option_guards import with_current_protection  # most stacks have no route
+
+        specs = with_current_protection(snapshot, routed, specs)
+    steps = list(restore_payloads(snapshot, stack.replaced_payloads, new_id=new_id))
+    changes, outcome, view = _plan_deploy(
+        snapshot, name, specs, steps, stack.previous_networks, to_remove=to_remove, new_id=new_id
+    )
+    added = _names_of(stack.networks) - _names_of(stack.previous_networks)
+    obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() in added]
+    _add_network_steps(drop_networks(view, obsolete), changes, outcome)
+    if undo and stack.earlier is not None:
+        changes.append(Update(after_undo(stack)))  # old versions stay: `restore_payloads` compares their content
+    else:
+        deployment = Deployment(stack.previous, stack.previous_networks, _replaced_ids(steps))
+        changes += _record_and_prune(view, after_deploy(stack, name, deployment), steps)
+    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was rolled back"), tuple(outcome)
+
+
+def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
+    """Remove a stack. Secrets tied to its volumes stay, unless they are all that is left of the stack.
+
+    Raises NotFound when nothing belongs to the stack.
+    """
+    services = [service for service in snapshot.services() if service.stack == name]
+    payloads = payloads_of_stack(snapshot, name, STACK_LABEL)
+    networks = networks_of_stack(snapshot, name)
+    stack = snapshot.stack(name)
+    if not services and not payloads and not networks and stack is None:
+        raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists them.")
+    changes = [change for service in services for change in removed_service(service)]
+    changes += prune_volume_locations(snapshot, services)
+    outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
+    after = snapshot.with_changes(changes, version=snapshot.version + 1)
+    for payload in payloads:
+        if (services or stack is not None) and outlives_stack(snapshot, payload):
+            outcome.append(StackChange(payload.id, payload.spec.name, "kept", "secret"))
+            continue
+        changes += remove_payload(after, payload).changes
+        outcome.append(StackChange(payload.id, payload.spec.name, "removed", kind_of_payload(payload.spec)))
+    _add_network_steps(drop_networks(after, networks), changes, outcome)
+    if stack is not None:
+        changes.append(Delete("stack", stack.id, stack.version))
+    return Plan(tuple(changes), why=f"stack {name} was removed"), tuple(outcome)
+
+
+def _with_stable_platforms(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
+    """Keep the platforms of a service whose images are unchanged, whichever client deploys it.
+
+    A service without platforms gets them only if they matter in this cluster, and never if they exclude a node that
+    runs one of its tasks under emulation: that task's replacement could not start there.
+    """
+    service = snapshot.service_by_name(spec.name)
+    if service is None or not has_same_images(spec, service.spec):
+        return spec
+    if (deployed := reusable_platforms(spec, service.spec)) is not None:
+        return with_platforms(spec, deployed)
+    placement = spec.task_template.placement
+    if not placement.platforms:
+        return spec
+    unrestricted = replace(placement, platforms=())
+    platforms = {node.description.platform for node in snapshot.nodes()}
+    affected = {p for p in platforms if admits_platform(placement, p) != admits_platform(unrestricted, p)}
+    tasks = snapshot.tasks_of_service(service.id) if affected else ()
+    nodes = (snapshot.node(task.node_id) for task in tasks if task.is_live and task.state is TaskState.RUNNING)
+    is_emulated = any(node is not None and node.description.platform in affected for node in nodes)
+    return spec if affected and not is_emulated else with_platforms(spec, ())
+
+
+def _plan_deploy(
+    snapshot: Snapshot,
+    name: str,
+    specs: Sequence[ServiceSpec],
+    payloads: Sequence[PayloadStep],
+    networks: Sequence[NetworkSpec],
+    *,
+    to_remove: Collection[Service],
+    recreated: Collection[str] = (),
+    new_id: NewId,
+) -> tuple[list[Change], list[StackChange], Snapshot]:
+    """Return the changes, the outcome to show to the user, and the resulting snapshot."""
+    changes: list[Change] = []
+    outcome: list[StackChange] = []
+    # Each spec is checked against the result of those before it, so that two of them cannot share a port.
+    view = snapshot
+    for service in to_remove:
+        removed = removed_service(service)
+        changes += removed
+        view = view.with_changes(removed, version=snapshot.version + 1)
+        outcome.append(StackChange(service.id, service.spec.name, "removed"))
+    for payload_step in payloads:
+        changes += payload_step.changes
+        view = view.with_changes(payload_step.changes, version=snapshot.version + 1)
+        kind = kind_of_payload(payload_step.payload.spec)
+        outcome.append(StackChange(payload_step.payload.id, base_name(payload_step.payload), payload_step.action, kind))
+    steps = apply_networks(view, name, networks, new_id=new_id)
+    _add_network_steps(steps, changes, outcome)
+    view = view.with_changes([change for s in steps for change in s.changes], version=snapshot.version + 1)
+    view, proxy_network = prepare_proxy_network(view, specs)
+    changes += proxy_network
+    keeps_proxy = has_routes_after(view, specs)
+    for requested in _port_releasers_first(snapshot, specs):
+        step, stack_change = _service_step(
+            view, name, requested, new_id, keeps_proxy=keeps_proxy, recreates=requested.name in recreated
+        )
+        changes += step
+        outcome.append(stack_change)
+        view = view.with_changes(step, version=snapshot.version + 1)
+    changes = list(finish_routes(snapshot, changes))
+    for volume, action, change in cluster_volume_steps(snapshot, changes):
+        changes.append(change)
+        outcome.append(StackChange(volume.id, volume.name, action, "volume"))
+    return changes, outcome, view
+
+
+def _port_releasers_first(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
+    """Order the services so that one which releases a published port precedes the one that takes it."""
+
+    def numbers(spec: ServiceSpec) -> set[tuple[int, str]]:
+        return {(port.published_port, port.protocol) for port in spec.endpoint_spec.ports if port.published_port}
+
+    requested = {number for spec in specs for number in numbers(spec)}
+
+    def releases_port(spec: ServiceSpec) -> bool:
+        service = snapshot.service_by_name(spec.name)
+        return service is not None and not requested.isdisjoint(numbers(service.spec) - numbers(spec))
+
+    return sorted(specs, key=lambda spec: not releases_port(spec))
+
+
+def _add_network_steps(steps: Sequence[NetworkStep], changes: list[Change], outcome: list[StackChange]) -> None:
+    for step in steps:
+        changes += step.changes
+        outcome.append(StackChange(step.network.id, step.network.spec.name, step.action, "network", step.warnings))
+
+
+def _names_of(networks: Sequence[NetworkSpec]) -> set[str]:
+    return {spec.name.casefold() for spec in networks}
+
+
+def _service_step(
+    view: Snapshot, name: str, requested: ServiceSpec, new_id: NewId, *, keeps_proxy: bool, recreates: bool
+) -> tuple[tuple[Change, ...], StackChange]:
+    if requested.labels.get(STACK_LABEL) != name:
+        raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}, {STACK_LABEL}")
+    spec = with_networks(view, with_references(view, requested))
+    existing = view.service_by_name(spec.name)
+    if existing is None:
+        created = new_service(view, spec, new_id)
+        return created_service(view, created), StackChange(created.id, spec.name, "created")
+    if existing.stack != name:
+        owner = f"stack {mask_names(existing.stack)}" if existing.stack else "no stack"
+        raise AlreadyExists(
+            f"a service called {spec.name} already exists and belongs to {owner}",
+            remedy="Choose another name for the service or the stack.",
+        )
+    spec = _with_force_update(spec, existing.spec.task_template.force_update + recreates)
+    if keeps_proxy:
+        spec = with_proxy_network_kept(existing, spec)
+    if existing.spec == spec:
+        return (), StackChange(existing.id, spec.name, "unchanged")
+    check_immutable_fields(existing, spec)
+    outcome = StackChange(existing.id, spec.name, "updated", warnings=_scaling_warnings(view, existing, spec))
+    return changed_service(view, existing, spec, rollback=False), outcome
+
+
+def _scaling_warnings(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> tuple[str, ...]:
+    """Warn if a stack file ends autoscaling with fewer replicas than there are. Without `replicas`, the count is 1."""
+    if service.spec.autoscale is None or spec.autoscale is not None or spec.mode.replicated is None:
+        return ()
+    current, desired = desired_replicas(snapshot, service), spec.mode.replicated.replicas
+    if desired >= current:
+        return ()
+    return (
+        f"service {spec.name} is no longer autoscaled, and goes from {current} replicas to {desired}. "
+        f"To keep them, set deploy.replicas to {current}.",
+    )
+
+
+def _with_force_update(spec: ServiceSpec, force_update: int) -> ServiceSpec:
+    """Keep the service's force-update counter, which stack files do not carry, so that a deploy does not restart it."""
+    return replace(spec, task_template=replace(spec.task_template, force_update=force_update))
+
+
+def _replaced_ids(steps: Sequence[PayloadStep]) -> tuple[str, ...]:
+    return tuple(step.replaced.id for step in steps if step.replaced is not None)
+
+
+def _record_and_prune(view: Snapshot, record: Stack, steps: Sequence[PayloadStep]) -> list[Change]:
+    """Store the stack's record, and remove the old versions of secrets and configs that it makes unnecessary."""
+    stored = view.stack(record.id)
+    changes: list[Change] = [Create(record)] if stored is None else [] if record == stored else [Update(record)]
+    if not _replaced_ids(steps):
+        return changes
+    return [*changes, *prune_replaced(view.with_changes(changes, version=view.version), steps)]

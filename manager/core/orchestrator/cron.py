@@ -1,0 +1,138 @@
+"""Cron scheduling: decide when a scheduled job runs next, and reconcile its runs (pure).
+
+A run begins with a change of the service that also records how far the schedule has been processed, so no scheduled
+time is handled twice, whichever manager leads. Each run is then reconciled as a job (jobs.py). A run that is due while
+an earlier one is active is skipped, runs concurrently, or replaces it. A run that no leader started in time is skipped
+once the window for missed runs is over. Finished runs are retained up to the schedule's history limits.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.values.cron import last_run_time, next_run_time
+from pyswarm.manager.core.orchestrator.jobs import plan_run
+from pyswarm.manager.core.orchestrator.slots import NewId
+from pyswarm.manager.core.tasks.transitions import with_desired_state
+from pyswarm.manager.store.changes import Change, Plan, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import CronStatus, JobStatus, Service, Task
+from pyswarm.proto.model.spec import CronSchedule
+from pyswarm.proto.model.states import Concurrency, JobState, TaskState
+
+CLOCK_SECONDS_MAX = 3600.0
+"""A schedule's last processed time may be this far in the future; any further means that the clock was wrong. Within
+the limit, the job waits for the clock to catch up, because the runs in between have already happened.
+"""
+
+
+class _ScheduleStep(Struct, frozen=True):
+    """The service after advancing its schedule; `recheck_at` is the next scheduled time."""
+
+    service: Service
+    recheck_at: float | None
+    why: str = ""
+
+
+def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+    """Return the next changes of a scheduled job. Repeated calls converge until its next scheduled time."""
+    schedule = service.spec.schedule
+    assert schedule is not None
+    step = _advance_schedule(service, schedule, now)
+    if step.service != service:
+        return Plan((Update(step.service),), step.recheck_at, step.why)
+    changes: list[Change] = []
+    recheck_times = [] if step.recheck_at is None else [step.recheck_at]
+    reasons: list[str] = []
+    runs: list[JobStatus] = []
+    by_run: defaultdict[int, dict[str, Task]] = defaultdict(dict)
+    for task in snapshot.tasks_of_service(service.id):
+        by_run[task.job_iteration][task.id] = task
+    for run in (*service.runs, service.job_status):
+        run_tasks = by_run.pop(run.iteration, {})
+        if run.is_active:
+            plan = plan_run(snapshot, replace(service, job_status=run), run_tasks, now=now, new_id=new_id)
+            changes += plan.changes
+            recheck_times += [] if plan.recheck_at is None else [plan.recheck_at]
+            reasons += [plan.why] if plan.changes else []
+            runs.append(plan.status)
+        else:
+            changes += _stop_tasks(run_tasks.values(), f"run {run.iteration} has ended")
+            runs.append(run)
+    changes += _stop_tasks((task for tasks in by_run.values() for task in tasks.values()), "its run is forgotten")
+    after = replace(service, runs=_retained_runs(schedule, runs[:-1]), job_status=runs[-1])
+    if after != service:
+        changes.insert(0, Update(after))
+    return Plan(tuple(changes), min(recheck_times, default=None), "; ".join(reasons))
+
+
+def _advance_schedule(service: Service, schedule: CronSchedule, now: float) -> _ScheduleStep:
+    """Advance the schedule to `now`, and start a run if one is due."""
+    status = service.cron
+    if service.spec.task_template.force_update > status.forced:
+        forced = replace(status, forced=service.spec.task_template.force_update)
+        return _ScheduleStep(
+            _with_new_run(replace(service, cron=forced), schedule, 0.0, now), None, "the operator runs it by hand"
+        )
+    if schedule.suspended:
+        # Times during the suspension do not count as missed: the schedule restarts when it ends.
+        return _ScheduleStep(replace(service, cron=CronStatus(forced=status.forced)), None, "the schedule is suspended")
+    if not status.since:
+        return _ScheduleStep(
+            replace(service, cron=replace(status, since=now)), next_run_time(schedule, now), "it is scheduled"
+        )
+    recheck_at = next_run_time(schedule, now)
+    if max(status.since, status.last_at) > now + CLOCK_SECONDS_MAX:
+        reset = replace(service, cron=CronStatus(since=now, forced=status.forced))
+        return _ScheduleStep(reset, recheck_at, "the clock was set back: the schedule is followed from now on")
+    scheduled_at = last_run_time(schedule, now)
+    if scheduled_at <= max(status.since, status.last_at):
+        return _ScheduleStep(service, recheck_at)
+    advanced = replace(service, cron=replace(status, last_at=scheduled_at, message=""))
+    if reason := _skip_reason(service, schedule, scheduled_at, now):
+        skipped = replace(advanced, cron=replace(advanced.cron, message=reason))
+        return _ScheduleStep(skipped, recheck_at, f"no run: {reason}")
+    return _ScheduleStep(_with_new_run(advanced, schedule, scheduled_at, now), recheck_at, "a run is due")
+
+
+def _skip_reason(service: Service, schedule: CronSchedule, scheduled_at: float, now: float) -> str:
+    late = now - scheduled_at
+    if late > schedule.missed_run_window_seconds:
+        return f"it was missed by {late:.0f} s, and the window is {schedule.missed_run_window_seconds:g} s"
+    active = [run.iteration for run in (*service.runs, service.job_status) if run.is_active]
+    if active and schedule.concurrency is Concurrency.FORBID:
+        return f"run {active[0]} was still active"
+    return ""
+
+
+def _with_new_run(service: Service, schedule: CronSchedule, scheduled_at: float, now: float) -> Service:
+    number = service.job_status.iteration + 1
+    earlier = [run for run in (*service.runs, service.job_status) if run.iteration]
+    if schedule.concurrency is Concurrency.REPLACE:
+        message = f"run {number} took its place"
+        earlier = [
+            replace(run, state=JobState.FAILED, ended_at=now, message=message) if run.is_active else run
+            for run in earlier
+        ]
+    return replace(
+        service,
+        runs=_retained_runs(schedule, earlier),
+        job_status=JobStatus(iteration=number, scheduled_at=scheduled_at),
+    )
+
+
+def _retained_runs(schedule: CronSchedule, runs: Sequence[JobStatus]) -> tuple[JobStatus, ...]:
+    """Return the runs that are active, and the latest completed and failed ones, in order."""
+    retained = {run.iteration for run in runs if run.is_active}
+    for state, count in ((JobState.COMPLETE, schedule.keep_completed), (JobState.FAILED, schedule.keep_failed)):
+        ended = [run.iteration for run in runs if run.state is state]
+        retained |= set(ended[len(ended) - count :] if count < len(ended) else ended)
+    return tuple(run for run in runs if run.iteration in retained)
+
+
+def _stop_tasks(tasks: Iterable[Task], why: str) -> list[Change]:
+    """Shut down running and failed tasks, so that the reaper counts them."""
+    to_stop = [t for t in tasks if t.is_wanted and t.state is not TaskState.COMPLETE]
+    return [Update(with_desired_state(task, TaskState.SHUTDOWN, why)) for task in to_stop]

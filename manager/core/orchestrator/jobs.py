@@ -1,0 +1,221 @@
+"""Reconcile jobs: decide which tasks a replicated or global job should create or stop next (pure).
+
+A job runs to completion: a replicated job until each of its `total_completions` slots has a completed task, at most
+`max_concurrent` at once; a global job until every matching node has one. Each change of its spec begins a new
+iteration, and only that iteration's tasks count. A failed task is retried according to the restart policy ("any" means
+on-failure here). A task whose node is lost or drained is run elsewhere at once, which does not count as an attempt.
+A task that is stopped for a move or a restore of its volumes runs again afterwards, whatever the restart policy.
+Slots are numbered from 1. Long-running services are handled in reconcile.py.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
+from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_after_node_loss
+from pyswarm.manager.core.orchestrator.slots import NewId, Slot, SlotKey, next_attempt, slot_key, slots_of
+from pyswarm.manager.core.orchestrator.updates.pending_revision import with_current_version
+from pyswarm.manager.core.scheduler.volume_holds import has_operations, stopping_hold
+from pyswarm.manager.core.tasks.conditions import was_stopped_for_volume, was_withdrawn
+from pyswarm.manager.core.tasks.node_support import NodeSupport
+from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, reason_to_leave, satisfies
+from pyswarm.manager.core.tasks.transitions import with_desired_state
+from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.reasons import storable
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
+from pyswarm.proto.model.spec import RestartPolicy
+from pyswarm.proto.model.states import Availability, JobState, NodeState, RestartCondition, TaskState
+
+
+class _TaskRequest(Struct, frozen=True):
+    """A slot's request for a task. `not_before` is the earliest start time, or None if there will be no retry."""
+
+    not_before: float | None
+    why: str
+
+
+class RunPlan(Struct, frozen=True):
+    """The next changes of one run's tasks, and the run's status after them."""
+
+    changes: tuple[Change, ...]
+    status: JobStatus
+    recheck_at: float | None
+    why: str
+
+
+def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+    """Return the next changes of one job. Repeated calls on the result converge after a few rounds."""
+    tasks = {task.id: task for task in snapshot.tasks_of_service(service.id)}
+    run = plan_run(snapshot, service, tasks, now=now, new_id=new_id)
+    changes = run.changes
+    if run.status != service.job_status:
+        changes = (Update(replace(service, job_status=run.status)), *changes)
+    return Plan(changes, run.recheck_at, run.why if changes else "")
+
+
+def plan_run(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], *, now: float, new_id: NewId) -> RunPlan:
+    """Return the changes for the service's current run. Tasks of other runs among `tasks` are shut down."""
+    conditions = ConditionPolicy(snapshot, service, now=now)
+    reconciled = {id: _reconciled_task(snapshot, service, task, conditions) for id, task in tasks.items()}
+    changes: list[Change] = [Update(task) for id, task in sorted(reconciled.items()) if task != tasks[id]]
+    slots = _slots_of_iteration(service, reconciled.values())
+    requests = _task_requests(snapshot, service, slots, now)
+    due = [key for key, request in requests.items() if request.not_before is not None and request.not_before <= now]
+    recheck_times = [r.not_before for r in requests.values() if r.not_before is not None and r.not_before > now]
+    recheck_times += [] if conditions.recheck_at is None else [conditions.recheck_at]
+    for key in due[: _free_concurrency(snapshot, service, slots)]:
+        attempt = next_attempt(slots[key].tasks) if key in slots else 0
+        changes.append(Create(_new_task(service, key, new_id(), requests[key].why, now, attempt)))
+    incomplete = [requests.get(key) for key in _open_slots(snapshot, service, slots)]
+    if not slots and not incomplete and _is_unsupported(snapshot, service):
+        incomplete.append(_TaskRequest(not_before=None, why="no node has the platform and features that the job needs"))
+    status = _status(service, incomplete, now)
+    why = f"job {service.spec.name}, run {status.iteration}: {_summary(slots, requests)}"
+    return RunPlan(tuple(changes), status, min(recheck_times, default=None), why)
+
+
+def completed_slots(service: Service, tasks: Iterable[Task]) -> frozenset[SlotKey]:
+    """Return the slots in which one of `tasks` has completed in the present iteration."""
+    iteration = service.job_status.iteration
+    completed = (t for t in tasks if t.state is TaskState.COMPLETE and t.job_iteration == iteration)
+    return frozenset(slot_key(service, t) for t in completed if t.desired_state < TaskState.REMOVE)
+
+
+def _reconciled_task(snapshot: Snapshot, service: Service, task: Task, conditions: ConditionPolicy) -> Task:
+    """Return the task with its new desired state: shut down if it is of an earlier run or may not stay on its node."""
+    is_surplus = task.job_iteration != service.job_status.iteration or not _is_wanted_slot(service, task)
+    if is_surplus or (task.is_wanted and task.state.is_terminal):
+        why = f"run {service.job_status.iteration} of the job has begun" if is_surplus else "it has ended"
+        return (
+            with_desired_state(task, TaskState.SHUTDOWN, why)
+            if task.state is not TaskState.COMPLETE or is_surplus
+            else task
+        )
+    if not task.is_live:
+        return task
+    may_be_held = has_operations(snapshot) or has_cluster_mount(service.spec.task_template)
+    if may_be_held and (hold := stopping_hold(snapshot, task)):
+        return with_desired_state(task, TaskState.SHUTDOWN, str(hold.stop_reason), storable(snapshot, hold.stop_reason))
+    task = with_current_version(snapshot, service, task)
+    revision = snapshot.revision_of(task)
+    template = revision.task_template if revision is not None else service.spec.task_template
+    why = reason_to_leave(task, snapshot.node(task.node_id), template.placement)
+    return with_desired_state(task, TaskState.SHUTDOWN, why) if why else conditions.withdrawn(task) or task
+
+
+def _is_wanted_slot(service: Service, task: Task) -> bool:
+    job = service.spec.mode.replicated_job
+    return job is None or 1 <= task.slot <= job.total_completions
+
+
+def _slots_of_iteration(service: Service, tasks: Iterable[Task]) -> Mapping[SlotKey, Slot]:
+    return slots_of(service, [t for t in tasks if t.job_iteration == service.job_status.iteration])
+
+
+def _task_requests(
+    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], now: float
+) -> Mapping[SlotKey, _TaskRequest]:
+    """Return the request of each slot, unless it is complete, has a live task, or has one that is still stopping."""
+    return {
+        key: _task_request(service, slots.get(key), now)
+        for key in _open_slots(snapshot, service, slots)
+        if key not in slots or not (slots[key].live or has_stopping_task(snapshot, slots[key].tasks))
+    }
+
+
+def _open_slots(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> list[SlotKey]:
+    done = completed_slots(service, (task for slot in slots.values() for task in slot.tasks))
+    # A paused node gets no task, but keeps the one it has.
+    busy = [key for key, slot in slots.items() if slot.live]
+    return [key for key in dict.fromkeys((*_all_slots(snapshot, service), *busy)) if key not in done]
+
+
+def _all_slots(snapshot: Snapshot, service: Service) -> list[SlotKey]:
+    job = service.spec.mode.replicated_job
+    if job is not None:
+        return list(range(1, job.total_completions + 1))
+    supports = NodeSupport(snapshot, service)
+    return sorted(node.id for node in snapshot.nodes() if _may_run(service, node) and supports(node))
+
+
+def _is_unsupported(snapshot: Snapshot, service: Service) -> bool:
+    """Whether a global job's run must fail for lack of a node. A completed run stays complete if its nodes leave."""
+    if service.spec.mode.global_job is None or service.job_status.state is JobState.COMPLETE:
+        return False
+    return NodeSupport(snapshot, service).rejects_all_nodes
+
+
+def _may_run(service: Service, node: Node) -> bool:
+    may_start = node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY
+    return may_start and not is_drained(node) and satisfies(node, service.spec.task_template.placement.constraints)
+
+
+def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskRequest:
+    if slot is None:
+        return _TaskRequest(now, "a task to complete")
+    policy = effective_restart_policy(service)
+    newest = slot.newest
+    if was_withdrawn(newest) or was_stopped_for_volume(newest):
+        return _TaskRequest(now, newest.stop_why)
+    if newest.state.is_failure:
+        decision = restart_after_exit(slot, newest, policy, now=now)
+    else:
+        # It was stopped, or its outcome is unknown because its node is lost. Neither counts as a failure.
+        decision = restart_after_node_loss(policy, now=now, why=f"task {newest.id} could not finish where it was")
+    return _TaskRequest(decision.start_after, decision.why)
+
+
+def effective_restart_policy(service: Service) -> RestartPolicy:
+    """Return the restart policy. For a job, "any" becomes "on-failure", because a completed task is never restarted."""
+    policy = service.spec.task_template.restart_policy
+    if service.spec.mode.is_job and policy.condition is RestartCondition.ANY:
+        return replace(policy, condition=RestartCondition.ON_FAILURE)
+    return policy
+
+
+def _free_concurrency(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> int | None:
+    """Return how many tasks may be added now, counting those that are still stopping; None for no limit."""
+    job = service.spec.mode.replicated_job
+    if job is None or job.max_concurrent == 0:
+        return None
+    active = sum(1 for slot in slots.values() if slot.live or has_stopping_task(snapshot, slot.tasks))
+    return max(0, job.max_concurrent - active)
+
+
+def _new_task(service: Service, key: SlotKey, id: str, why: str, now: float, attempt: int) -> Task:
+    return Task(
+        id=id,
+        service_id=service.id,
+        slot=0 if isinstance(key, str) else key,
+        node_id=key if isinstance(key, str) else "",
+        spec_version=service.spec_version,
+        status=TaskStatus(state=TaskState.PENDING, timestamp=now, message="waiting for a node"),
+        desired_state=TaskState.COMPLETE,
+        job_iteration=service.job_status.iteration,
+        why=why,
+        attempt=attempt,
+    )
+
+
+def _status(service: Service, incomplete: Sequence[_TaskRequest | None], now: float) -> JobStatus:
+    """Return the run's status. `incomplete` has the request of each incomplete slot, None while the slot is busy."""
+    status = service.job_status
+    started = status.started_at or now
+    abandoned = [request for request in incomplete if request is not None and request.not_before is None]
+    if len(abandoned) < len(incomplete):
+        return replace(status, state=JobState.RUNNING, started_at=started, ended_at=0.0, message="")
+    state = JobState.FAILED if abandoned else JobState.COMPLETE
+    message = abandoned[0].why if abandoned else "job complete"
+    if (status.state, status.message) == (state, message):
+        return status
+    return replace(status, state=state, started_at=started, ended_at=now, message=message)
+
+
+def _summary(slots: Mapping[SlotKey, Slot], requests: Mapping[SlotKey, _TaskRequest]) -> str:
+    live = sum(1 for slot in slots.values() if slot.live)
+    reasons = list(dict.fromkeys(request.why for request in requests.values()))
+    return "; ".join([f"{live} active", *reasons[:3]])

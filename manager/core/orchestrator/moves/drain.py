@@ -1,0 +1,153 @@
+"""Node drain and task moves: decide which tasks of a replicated service to move now, and which moves are over (pure).
+
+A task is moved if it runs on a drained node or is marked to be moved (rebalance.py, overcommit.py). Its slot gets a new
+task first and keeps the old one until the new one runs; a stop-first service has no task in the slot meanwhile. The
+service's move configuration limits how many slots are disrupted at once, whatever the cause. A drained node is vacated
+in any case once its timeout is over (reconcile.py); a marked task that could not be moved in time stays where it is.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from msgspec import Struct
+
+from pyswarm.common.rules.mount_claims import has_exclusive_mount, has_writable_mount
+from pyswarm.manager.core.orchestrator.restart import restart_after_exit
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, is_lost
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Service, Task
+from pyswarm.proto.model.states import TaskState, UpdateOrder
+
+MOVE_TIMEOUT_SECONDS = 300.0
+"""How long a marked task waits for its replacement to run."""
+
+
+class MoveStep(Struct, frozen=True):
+    """The next actions: tasks to stop (with the reason), slots that get a new task, and moves to cancel."""
+
+    stop: tuple[tuple[Task, str], ...] = ()
+    replace: tuple[tuple[Slot, str], ...] = ()
+    unmark: tuple[Task, ...] = ()
+    recheck_times: tuple[float, ...] = ()
+
+
+def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float) -> MoveStep:
+    """Return the next step of all moves of a service."""
+    stop: list[tuple[Task, str]] = []
+    unmark: list[Task] = []
+    recheck_times: list[float] = []
+    waiting: list[tuple[Slot, str]] = []
+    node_ids = {task.node_id for slot in slots.values() for task in slot.live}
+    drained = {id for id in node_ids if (node := snapshot.node(id)) is not None and is_drained(node)}
+    for slot in slots.values():
+        if not slot.live or (len(slot.live) == 1 and slot.live[0].move is None and slot.live[0].node_id not in drained):
+            continue
+        move_reasons = {t.id: reason for t in slot.live if (reason := reason_to_move(snapshot, t, now=now))}
+        if not move_reasons:
+            stop += [(task, "its slot has another running task") for task in _surplus(slot)]
+            continue
+        reason = next(iter(move_reasons.values()))
+        staying = [t for t in slot.live if t.id not in move_reasons]
+        overdue = [t for t in slot.live if _is_overdue(snapshot, t, now)]
+        if any(t.state is TaskState.RUNNING for t in staying):
+            stop += [(t, move_reasons[t.id]) for t in slot.live if t.id in move_reasons]
+        elif overdue:
+            unmark += overdue
+            stop += [(t, "the move timed out, so the task that it was to replace stays") for t in staying]
+        else:
+            recheck_times += [at for t in slot.live if (at := _move_deadline(snapshot, t)) is not None]
+            if not staying and len(slot.live) > 1:
+                # The old task and its replacement must both move. Keep only the newer one until the next task runs.
+                stop += [(task, move_reasons[task.id]) for task in slot.live[:-1]]
+            # While a task stopped by an earlier move may still run, a new one would be a third container. Its end
+            # triggers another pass.
+            elif not staying and not has_stopping_task(snapshot, slot.tasks):
+                start_after = _may_start_at(service, slot, now)
+                recheck_times += [] if start_after is None else [start_after]
+                if start_after is not None and start_after <= now:
+                    waiting.append((slot, reason))
+    free_budget = disruption_budget(service, len(slots)) - count_disrupted_slots(snapshot, slots.values(), now=now)
+    started = waiting[: max(0, free_budget)]
+    if not starts_first(service):
+        stop += [(task, reason) for slot, reason in started for task in slot.live]
+    return MoveStep(tuple(stop), tuple(started), tuple(unmark), tuple(recheck_times))
+
+
+def reason_to_move(snapshot: Snapshot, task: Task, *, now: float) -> str:
+    """Return why a running task should be moved, or "" if it may stay or must leave at once."""
+    if task.state is not TaskState.RUNNING or not task.is_live:
+        return ""
+    node = snapshot.node(task.node_id)
+    if node is None or is_lost(node):
+        return ""
+    if is_drained(node):
+        reason = f"node {node.description.hostname or node.id} is drained (index {node.version})"
+        return reason if now < drain_deadline(node) else ""
+    return task.move.why if task.move is not None else ""
+
+
+def drain_deadline(node: Node) -> float:
+    """Return when the tasks of a drained node must have left it."""
+    return node.availability_since + node.spec.drain_timeout_seconds
+
+
+def starts_first(service: Service) -> bool:
+    """Whether a slot's new task runs before the old one stops.
+
+    Tasks that write a volume or a host path overlap only if the move order is explicitly start-first, and never if the
+    mount is exclusive. Tasks of a stable slot never overlap.
+    """
+    if service.spec.stable_slots:
+        return False
+    order, template = service.spec.move_config.order, service.spec.task_template
+    if order is not UpdateOrder.UNSET:
+        return order is UpdateOrder.START_FIRST and not has_exclusive_mount(template)
+    if has_writable_mount(template):
+        return False
+    is_single = service.spec.replicas_max == 1
+    return not is_single or service.spec.update_config.order is UpdateOrder.START_FIRST
+
+
+def disruption_budget(service: Service, slots: int) -> int:
+    """Return how many slots may be disrupted at once."""
+    return service.spec.move_config.parallelism or max(1, -(-slots // 4))
+
+
+def count_disrupted_slots(snapshot: Snapshot, slots: Iterable[Slot], *, now: float) -> int:
+    """Return how many slots do not run a task, or are in the middle of a move."""
+    return sum(not slot.is_running or _is_moving(snapshot, slot, now) for slot in slots)
+
+
+def _is_moving(snapshot: Snapshot, slot: Slot, now: float) -> bool:
+    return len(slot.live) > 1 and any(reason_to_move(snapshot, task, now=now) for task in slot.live)
+
+
+def _surplus(slot: Slot) -> list[Task]:
+    """Return a slot's surplus tasks: those started for a move that is no longer wanted."""
+    if len(slot.live) < 2:
+        return []
+    newest = max(t.spec_version for t in slot.live)
+    current = [t for t in slot.live if t.spec_version == newest]
+    keep = next((t for t in current if t.state is TaskState.RUNNING), None)
+    return [] if keep is None else [t for t in current if t.id != keep.id]
+
+
+def _is_overdue(snapshot: Snapshot, task: Task, now: float) -> bool:
+    ends_at = _move_deadline(snapshot, task)
+    return task.move is not None and ends_at is not None and ends_at <= now and task.state is TaskState.RUNNING
+
+
+def _move_deadline(snapshot: Snapshot, task: Task) -> float | None:
+    """Return the deadline of a task's move (on a drained node, the drain's); None if it is not being moved."""
+    node = snapshot.node(task.node_id)
+    if node is not None and is_drained(node):
+        return drain_deadline(node)
+    return None if task.move is None else task.move.since + MOVE_TIMEOUT_SECONDS
+
+
+def _may_start_at(service: Service, slot: Slot, now: float) -> float | None:
+    """Return when a slot's next task may be created. After a failed replacement, the restart policy decides."""
+    newest = slot.newest
+    if not newest.state.is_failure:
+        return now
+    return restart_after_exit(slot, newest, service.spec.task_template.restart_policy, now=now).start_after

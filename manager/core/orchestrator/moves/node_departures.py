@@ -1,0 +1,130 @@
+"""Nodes that leave without an administrator: self-drain, and automatic removal of nodes that stay down (pure).
+
+operations/nodes.py plans the removal itself, and drain.py moves tasks off a drained node.
+"""
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
+from pyswarm.common.rules.state_reasons import node_reason
+from pyswarm.manager.core.operations.nodes import remove_node, volume_operation_on
+from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline
+from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_on
+from pyswarm.manager.core.scheduler.volume_locations import is_pinned_to_data, local_volumes
+from pyswarm.manager.core.scheduler.volume_relocation import placed_at, relocation_of
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.reboots.state import is_awaited
+from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.reasons import storable
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import NodeRemoved, NotFound
+from pyswarm.proto.model.objects import Node, Task, VolumeHome
+from pyswarm.proto.model.reasons import ReasonCode, Why
+from pyswarm.proto.model.states import Availability, Role, TaskState
+from pyswarm.proto.model.volumes import ManagedVolume
+
+NEVER_JOINED_SECONDS = 2 * STARTUP_SECONDS_MAX
+"""After this long, a machine has abandoned its join attempt and discarded its key. A join has two waits: one for a
+manager and one for a session.
+"""
+
+_DEADLINE_JITTER_SECONDS = 1.0
+"""The tolerance for comparing deadlines, which shift slightly when a request is repeated."""
+
+
+def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, now: float) -> Plan:
+    """Drain a node at its own request, within `seconds` or else its drain timeout. Raises NotFound.
+
+    A drain in progress can only be shortened, so a repeated request changes nothing.
+    """
+    node = snapshot.node(node_id)
+    if node is None:
+        raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
+    is_drained = node.spec.availability is Availability.DRAIN
+    # Only a timeout of 0 stops tasks whose cluster volumes are still being copied.
+    aborts_copy = seconds == 0 and node.spec.drain_timeout_seconds and cluster_volumes_on(snapshot, node_id)
+    meets_deadline = seconds is None or drain_deadline(node) <= now + seconds + _DEADLINE_JITTER_SECONDS
+    if is_drained and meets_deadline and not aborts_copy:
+        return Plan()
+    timeout = node.spec.drain_timeout_seconds if seconds is None else seconds
+    spec = replace(node.spec, availability=Availability.DRAIN, drain_timeout_seconds=timeout)
+    return Plan((Update(replace(node, spec=spec, availability_since=now)),), why="it is about to leave")
+
+
+def tasks_left_on(snapshot: Snapshot, node_id: str) -> int:
+    """Return how many tasks are running or starting on a node."""
+    return sum(TaskState.ASSIGNED <= task.state <= TaskState.RUNNING for task in snapshot.tasks_of_node(node_id))
+
+
+def remove_if_dead(
+    snapshot: Snapshot, node_id: str, *, voters: Collection[str], leader_since: float, now: float
+) -> Plan:
+    """Remove a node that has been down for as long as the cluster allows, or record in its status why it stays.
+
+    `voters` are the nodes in the Raft group. Time before `leader_since`, when this leader began, does not count: a
+    cluster that was switched off as a whole must not lose the nodes that boot after its managers.
+    """
+    node, cluster = snapshot.node(node_id), snapshot.cluster
+    if node is None or cluster is None or not is_lost(node):
+        return Plan()
+    down_seconds = now - max(node.status.changed_at, leader_since)
+    is_voter = node.id in voters or node.manager_status is not None
+    if _never_joined(node) and not is_voter and down_seconds >= NEVER_JOINED_SECONDS:
+        return replace(remove_node(snapshot, node.id, force=False, now=now), why="it never finished joining")
+    limit = cluster.spec.remove_down_nodes_after_seconds
+    reason = node_reason(node.status)
+    was_removal_blocked = reason.code in (ReasonCode.NOT_REMOVED, ReasonCode.NOT_REMOVED_WITH_DATA)
+    status = reason.args["status"] if was_removal_blocked else node.status.message
+    why: Why = status
+    if limit and down_seconds >= limit:
+        if is_voter or Role.MANAGER in (node.role, node.spec.role):
+            why = ReasonCode.NOT_REMOVED.of(status=status, cause="it is a manager")
+        elif is_awaited(snapshot, node.id):
+            why = ReasonCode.NOT_REMOVED.of(status=status, cause="a rolling reboot waits for it")
+        elif operation := volume_operation_on(snapshot, node.id):
+            why = ReasonCode.NOT_REMOVED.of(status=status, cause=operation)
+        elif volumes := cluster_volumes_on(snapshot, node.id):
+            why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="cluster volume", owner=volumes[0])
+        elif service := _service_with_data(snapshot, node):
+            why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="data of service", owner=service)
+        elif volume := _relocated_volume_on(snapshot, node):
+            why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="volume", owner=volume)
+        else:
+            return replace(remove_node(snapshot, node.id, force=False, now=now), why=f"it was down for {limit:g} s")
+    elif limit:
+        return Plan()  # an earlier leader's message stays until this leader has waited the full time
+    changed = replace(node.status, message=str(why), reason=storable(snapshot, why))
+    return Plan() if changed == node.status else Plan((Update(replace(node, status=changed)),), why=changed.message)
+
+
+def _never_joined(node: Node) -> bool:
+    """A certificate request carries only a host name; the rest of the description comes with the first session."""
+    return not node.description.engine_version and not node.description.platform.os
+
+
+def _service_with_data(snapshot: Snapshot, node: Node) -> str:
+    """Return the name of a service that would wait for volumes of the node, "" when there is none."""
+    tasks = snapshot.tasks_of_node(node.id)
+    service_ids = {task.service_id for task in tasks if task.status.running_at and not _has_data_moved(snapshot, task)}
+    service_names = {location.id.rpartition(".")[0] for location in snapshot.found_by(VolumeHome, "node", node.id)}
+    services = [*map(snapshot.service, service_ids), *map(snapshot.service_by_name, service_names)]
+    waiting = (
+        service.spec.name for service in services if service is not None and is_pinned_to_data(snapshot, service)
+    )
+    return min(waiting, default="")
+
+
+def _has_data_moved(snapshot: Snapshot, task: Task) -> bool:
+    """Whether all volumes of a task have since been moved to, or restored on, another node."""
+    revision = snapshot.revision_of(task)
+    volumes = () if revision is None else local_volumes(revision.task_template, revision.service_name, task.slot)
+    moved = (relocation_of(snapshot, volume, task.node_id, used_at=placed_at(task)) for volume in volumes)
+    return bool(volumes) and all(moved)
+
+
+def _relocated_volume_on(snapshot: Snapshot, node: Node) -> str:
+    """Return the name of a volume that a move or a restore has put on the node, even if no task has run with it yet."""
+    volumes = snapshot.found_by(ManagedVolume, "node", node.id)
+    return min((volume.name for volume in volumes if volume.node_id == node.id and volume.relocated_at), default="")

@@ -1,0 +1,564 @@
+"""Reconcile a service: decide which tasks to create, remove, restart or replace next.
+
+Pure: reads one Snapshot and returns a Plan, which the leader's loop commits. One pass over the service's slots handles,
+in this order: tasks whose volumes are being moved or restored, tasks that must leave their node, dead tasks, the number
+of slots, outdated tasks (updates/), and replacements that may start now. The scheduler places tasks, and reaper.py
+deletes them.
+
+A replacement is created with desired state READY, so that its image is pulled early. It may run once its delay is over
+and its predecessor in the slot has stopped. Stop-first updates and restarts work the same way here.
+"""
+
+import math
+from collections.abc import Mapping
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.mount_claims import has_writable_mount
+from pyswarm.common.rules.state_reasons import update_reason
+from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
+from pyswarm.manager.core.orchestrator.jobs import reconcile_job
+from pyswarm.manager.core.orchestrator.moves.drain import decide_moves, reason_to_move
+from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
+from pyswarm.manager.core.orchestrator.moves.rebalance import can_be_rebalanced, rebalance, should_rebalance
+from pyswarm.manager.core.orchestrator.moves.volume_moves import (
+    eviction_deadline,
+    may_wait_for_move,
+    why_update_awaits_move,
+)
+from pyswarm.manager.core.orchestrator.replica_count import change_text, desired_replicas
+from pyswarm.manager.core.orchestrator.restart import (
+    RestartDecision,
+    restart_after_exit,
+    restart_after_node_loss,
+    retry_after_node_fault,
+)
+from pyswarm.manager.core.orchestrator.scaling import decide_scaling, slot_being_removed
+from pyswarm.manager.core.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt, slot_key
+from pyswarm.manager.core.orchestrator.start_order import apply_start_order
+from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
+from pyswarm.manager.core.orchestrator.updates.connection_draining import (
+    may_drain_connections,
+    stop_first_fallback_at,
+    tasks_that_keep_draining,
+)
+from pyswarm.manager.core.orchestrator.updates.pending_revision import (
+    differs_only_in_placement,
+    with_current_version,
+    with_version_after_seed_change,
+)
+from pyswarm.manager.core.orchestrator.updates.port_waits import PortWaits
+from pyswarm.manager.core.orchestrator.updates.retry import (
+    keep_old_task_until,
+    restarts_beside_old_task,
+    retries_failed_tasks,
+)
+from pyswarm.manager.core.orchestrator.updates.rolling_update import (
+    UpdateStep,
+    decide_update,
+    in_progress,
+    superseded,
+    updates_start_first,
+    with_reason,
+)
+from pyswarm.manager.core.orchestrator.updates.start_first_capacity import StartFirstCapacity
+from pyswarm.manager.core.orchestrator.volume_records import record_volume_locations
+from pyswarm.manager.core.scheduler.volume_holds import has_operations, stopping_hold
+from pyswarm.manager.core.scheduler.volume_locations import is_pinned_to_data
+from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
+from pyswarm.manager.core.tasks.node_support import NodeSupport
+from pyswarm.manager.core.tasks.placement import blocks_replacement, is_drained, is_eligible, is_lost, reason_to_leave
+from pyswarm.manager.core.tasks.transitions import with_desired_state
+from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.reasons import storable
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Scale, Service, Task, TaskStatus
+from pyswarm.proto.model.reasons import ReasonCode, Why
+from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
+from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
+
+STOP_WAIT_SECONDS = 60.0
+"""How long a replacement waits for its predecessor on a live node to stop (SwarmKit restart.go)."""
+
+
+def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+    """Return the next changes of one service. Repeated calls on the result converge after a few rounds."""
+    plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now=now, new_id=new_id), now=now)
+    location_changes = record_volume_locations(snapshot, service)
+    return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan
+
+
+def _plan_tasks(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+    if service.spec.schedule is not None:
+        return reconcile_scheduled(snapshot, service, now=now, new_id=new_id)
+    if service.spec.mode.is_job:
+        return reconcile_job(snapshot, service, now=now, new_id=new_id)
+    decision = _Pass(snapshot, service, now, new_id)
+    plan = decision.plan()
+    decision.table.free()
+    return plan
+
+
+class _Pass:
+    """One reconciliation pass. It tracks the tasks as they will be after the changes decided so far."""
+
+    def __init__(self, snapshot: Snapshot, service: Service, now: float, new_id: NewId) -> None:
+        self.snapshot = snapshot
+        self.service = service
+        self.now = now
+        self.new_id = new_id
+        self.policy = service.spec.task_template.restart_policy
+        self.is_pinned = is_pinned_to_data(snapshot, service)
+        self.has_cluster_volumes = has_cluster_mount(service.spec.task_template)
+        self.eviction_deadlines: dict[str, float] = {}
+        self.conditions = ConditionPolicy(snapshot, service, now=now)
+        self.stored = snapshot.tasks_by_id(service.id)
+        self.tasks = dict(self.stored)
+        self.table = SlotTable(service, self.stored.values())
+        self.created: dict[str, Task] = {}
+        # Whether a task must leave depends only on its node and its spec, so it is cached by both.
+        self.eviction_reasons: dict[tuple[str, int], str] = {}
+        self.service_after = service
+        self.has_adopted_version = False
+        self.extra: list[Change] = []
+        self.recheck_times: list[float] = []
+        self.reasons: list[str] = []
+
+    def plan(self) -> Plan:
+        self._adopt_current_version()
+        self._end_connection_draining()
+        if self.has_cluster_volumes or has_operations(self.snapshot):
+            self._stop_for_volume_operations()
+        self._evict_from_ineligible_nodes()
+        self._withdraw_from_impaired_nodes()
+        self._restart_dead_tasks()
+        if self.service.spec.mode.global_mode is not None:
+            self._one_slot_per_node()
+        else:
+            self._scale_to_replicas()
+            self._move()
+        self._update()
+        self._start_ready_tasks()
+        self._await_ports()
+        modified = sorted((id, task) for id, task in self.tasks.items() if task is not self.stored[id])
+        changed = [Update(task) for id, task in modified if task != self.stored[id]]
+        changes: list[Change] = [*self.extra, *changed]
+        changes += [Create(task) for task in sorted(self.created.values(), key=lambda t: (t.slot, t.node_id, t.id))]
+        if self.service_after != self.service:
+            changes.insert(0, Update(self.service_after))
+        if not changes:
+            changes += self._rebalance()
+        later = [at for at in self.recheck_times if at > self.now]
+        return Plan(tuple(changes), min(later) if later else None, "; ".join(dict.fromkeys(self.reasons)))
+
+    # -- the parts of a decision
+
+    def _slots(self) -> Mapping[SlotKey, Slot]:
+        return self.table.slots
+
+    def _adopt_current_version(self) -> None:
+        for task in self.stored.values():
+            if (
+                task.state < TaskState.ASSIGNED
+                and (updated := with_current_version(self.snapshot, self.service, task)) is not task
+            ):
+                self._put(updated)
+                self.has_adopted_version = True
+            elif (
+                task.state is TaskState.COMPLETE
+                and (updated := with_version_after_seed_change(self.snapshot, self.service, task)) is not task
+            ):
+                self._put(updated)
+
+    def _end_connection_draining(self) -> None:
+        draining = [t for t in self.stored.values() if t.drain_connections_until and t.is_draining_connections]
+        if not draining:
+            return
+        still_draining = tasks_that_keep_draining(self.snapshot, self.service, self._slots().values(), now=self.now)
+        for task in draining:
+            if task.id in still_draining:
+                self.recheck_times.append(task.drain_connections_until)
+            else:
+                self._put(replace(task, drain_connections_until=0))
+                self.reasons.append("a replaced task can no longer wait for its connections")
+
+    def _stop_for_volume_operations(self) -> None:
+        for slot in self._slots().values():
+            holds = [(task, hold) for task in slot.live if (hold := stopping_hold(self.snapshot, task))]
+            for task, hold in holds:
+                self._set_desired_state(task, TaskState.SHUTDOWN, hold.stop_reason)
+            # The task did not end by itself, so the restart policy does not apply; a delay that has begun continues.
+            if holds and len(holds) == len(slot.live) and self._is_slot_eligible(slot):
+                task, hold = holds[-1]
+                self._replace(slot, RestartDecision(max(self.now, task.start_after), str(hold.stop_reason)))
+
+    def _evict_from_ineligible_nodes(self) -> None:
+        for slot in self._slots().values():
+            # Skip tasks that are being moved: their replacement starts first.
+            reasons = {t.id: why for t in slot.live if (why := self._reason_to_leave(t)) and not self._is_moving(t)}
+            if not reasons:
+                continue
+            for task in slot.live:
+                if task.id in reasons:
+                    self._set_desired_state(task, TaskState.SHUTDOWN, reasons[task.id])
+            # In the middle of an update a slot has two tasks, and both may be lost at once.
+            if len(reasons) == len(slot.live) and self.service.spec.mode.global_mode is None:
+                why = reasons[slot.live[-1].id]
+                self._replace(slot, restart_after_node_loss(self.policy, now=self.now, why=why))
+
+    def _reason_to_leave(self, task: Task) -> str:
+        key = (task.node_id, task.spec_version)
+        why = self.eviction_reasons.get(key)
+        if why is None:
+            revision = self.snapshot.revision_of(task)
+            template = revision.task_template if revision is not None else self.service.spec.task_template
+            why = reason_to_leave(task, self.snapshot.node(task.node_id), template.placement)
+            if task.node_id:
+                self.eviction_reasons[key] = why
+        return why
+
+    def _is_moving(self, task: Task) -> bool:
+        if self.has_cluster_volumes:
+            return self._waits_for_volume_move(task)
+        # A task that is tied to its data cannot be replaced elsewhere, so it leaves only when it must.
+        can_move = self.service.spec.mode.replicated is not None and not self.is_pinned
+        return can_move and bool(reason_to_move(self.snapshot, task, now=self.now))
+
+    def _waits_for_volume_move(self, task: Task) -> bool:
+        node = self.snapshot.node(task.node_id)
+        if node is None or self.is_pinned or not may_wait_for_move(self.snapshot, task):
+            return False
+        if not is_drained(node) and self._is_eligible(node):
+            return False  # only its old spec excludes the node, so the volumes stay
+        if node.id not in self.eviction_deadlines:
+            self.eviction_deadlines[node.id] = deadline = eviction_deadline(self.snapshot, node)
+            self.recheck_times += [deadline] if math.isfinite(deadline) else []
+        return self.now < self.eviction_deadlines[node.id]
+
+    def _withdraw_from_impaired_nodes(self) -> None:
+        for slot in self._slots().values():
+            if slot.is_running and len(slot.live) == 1:
+                continue
+            withdrawn = [task for task in map(self.conditions.withdrawn, slot.live) if task is not None]
+            for task in withdrawn:
+                self._put(task)
+            # It never ran, so the restart policy does not apply; but a restart delay that has begun continues.
+            if withdrawn and len(withdrawn) == len(slot.live):
+                self._replace(slot, RestartDecision(max(self.now, withdrawn[-1].start_after), withdrawn[-1].stop_why))
+        if self.conditions.recheck_at is not None:
+            self.recheck_times.append(self.conditions.recheck_at)
+
+    def _restart_dead_tasks(self) -> None:
+        for slot in self._slots().values():
+            if len(slot.live) == len(slot.tasks):
+                continue
+            dead = [t for t in slot.tasks if t.is_wanted and t.state.is_terminal]
+            needs_task = bool(dead) and (not slot.live or restarts_beside_old_task(self.service, slot))
+            decision = self._restart_decision(slot, dead[-1]) if needs_task and self._is_slot_eligible(slot) else None
+            if decision is not None and self._defers_replacement(dead[-1], decision):
+                dead.pop()
+                decision = None
+            for task in dead:
+                self._set_desired_state(task, TaskState.SHUTDOWN, "it has ended")
+            if decision is not None:
+                self._replace(slot, decision)
+
+    def _restart_decision(self, slot: Slot, dead: Task) -> RestartDecision:
+        if dead.spec_version != self.service.spec_version:
+            return RestartDecision(self.now, f"task {dead.id} ended and its spec is outdated")
+        if dead.state is TaskState.ORPHANED:
+            return restart_after_node_loss(self.policy, now=self.now, why=f"the node of task {dead.id} was removed")
+        decision = restart_after_exit(slot, dead, self.policy, now=self.now)
+        return replace(decision, why=f"{decision.why} (index {dead.version})")
+
+    def _defers_replacement(self, dead: Task, decision: RestartDecision) -> bool:
+        """Whether to create a slot's next task only when it may run, because the last one failed while preparing.
+
+        Until then the rejected task stays wanted, which is how later decisions know that the slot was not given up.
+        """
+        was_not_prepared = dead.state is TaskState.REJECTED or is_node_fault(dead)
+        if not was_not_prepared or decision.start_after is None or decision.start_after <= self.now:
+            return False
+        self.recheck_times.append(decision.start_after)
+        return True
+
+    def _is_slot_eligible(self, slot: Slot) -> bool:
+        """Whether a global service's slot is still on a node that should run it."""
+        if not isinstance(slot.key, str):
+            return True
+        node = self.snapshot.node(slot.key)
+        if node is None or not self._is_eligible(node):
+            return False
+        # An update that no node supports must stall at its first slot, and not remove the tasks of all nodes.
+        return self._supports(node) or any(map(self._is_up_to_date, slot.live)) or self._supports.has_no_suitable_node
+
+    def _is_up_to_date(self, task: Task) -> bool:
+        """Whether a task is assigned to its node and matches the service's spec, apart from placement."""
+        revision = self.snapshot.revision_of(task)
+        is_placed = task.state >= TaskState.ASSIGNED
+        return is_placed and revision is not None and differs_only_in_placement(revision, self.service)
+
+    @cached_property
+    def _supports(self) -> NodeSupport:
+        return NodeSupport(self.snapshot, self.service)
+
+    def _scale_to_replicas(self) -> None:
+        desired = desired_replicas(self.snapshot, self.service)
+        slots = self._slots()
+        step = decide_scaling(self.snapshot, self.service, slots, desired)
+        if step.remove:
+            is_gap = len(slots) == desired
+            change = f"its slots are to be 1 to {desired}" if is_gap else f"scaled down to {desired} replicas"
+            why = f"{change} ({self._replica_count_source()})"
+            for slot in step.remove:
+                for task in slot.tasks:
+                    self._set_desired_state(task, TaskState.REMOVE, why)
+            self.reasons.append(why)
+        elif step.add:
+            replicas = "1 replica" if desired == 1 else f"{desired} replicas"
+            origin = self._replica_count_source()
+            for number in step.add:
+                self._create(number, "", self.now, f"the service needs {replicas} ({origin})")
+            self.reasons.append(f"{len(slots)} of {desired} slots filled")
+
+    def _replica_count_source(self) -> str:
+        scale = self.snapshot.find(Scale, self.service.id)
+        if scale is None or not scale.reason:
+            return f"Raft index {self.service.version}"
+        return f"autoscaled {change_text(scale)}; Raft index {scale.version}"
+
+    def _one_slot_per_node(self) -> None:
+        slots = self._slots()
+        for key, slot in slots.items():
+            node = self.snapshot.node(str(key))
+            if not self._is_slot_eligible(slot) and not is_lost(node):
+                why = "its node is no longer eligible for this service" + (f" (index {node.version})" if node else "")
+                for task in slot.tasks:
+                    self._set_desired_state(task, TaskState.REMOVE, why)
+        for node in self.snapshot.nodes():
+            slot_or_none = slots.get(node.id)
+            start_after = self.now if slot_or_none is None else self._next_start_time(slot_or_none)
+            can_start = node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY
+            if start_after is not None and can_start and self._is_eligible(node) and self._supports(node):
+                self._create(0, node.id, start_after, f"one task per node (index {node.version})")
+                self.reasons.append("one task per node")
+
+    def _next_start_time(self, slot: Slot) -> float | None:
+        """Return when the empty slot of a node that is back may be filled; None if it is filled or given up.
+
+        A task that was shut down because its node was lost may have ended by itself meanwhile, so a slot without a live
+        task stays empty only if the restart policy requires it.
+        """
+        newest = slot.newest
+        if slot.live or newest.is_wanted:
+            return None
+        if newest.spec_version != self.service.spec_version or was_stopped_for_volume(newest):
+            return self.now  # a new spec, or the end of a volume operation, gets a new attempt
+        if newest.state.is_failure or newest.state is TaskState.COMPLETE:
+            return restart_after_exit(slot, newest, self.policy, now=self.now).start_after
+        return self.now
+
+    def _is_eligible(self, node: Node | None) -> bool:
+        constraints = self.service.spec.task_template.placement.constraints
+        return node is not None and is_eligible(node, constraints)
+
+    def _move(self) -> None:
+        if self.has_cluster_volumes:
+            return  # the tasks follow their volumes (volume_moves.py)
+        slots = self._slots()
+        step = decide_moves(self.snapshot, self.service, slots, now=self.now)
+        for task in step.unmark:
+            self._put(replace(self.tasks[task.id], move=None))
+        for task, why in step.stop:
+            self._stop_replaced(slots[slot_key(self.service, task)], task, why)
+        for slot, why in step.replace:
+            self._replace(slot, RestartDecision(self.now, why))
+        self.recheck_times += step.recheck_times
+
+    def _rebalance(self) -> tuple[Change, ...]:
+        """Return the move marks that rebalance the service, if it has automatic rebalancing enabled."""
+        is_enabled = self.service.spec.move_config.rebalances and not self.has_cluster_volumes
+        if not is_enabled or not can_be_rebalanced(self.service):
+            return ()
+        is_uneven, recheck_at = should_rebalance(self.snapshot, self.service, now=self.now)
+        if recheck_at is not None:
+            self.recheck_times.append(recheck_at)
+        if not is_uneven or any(len(slot.live) != 1 or not slot.is_running for slot in self._slots().values()):
+            return ()
+        plan, _ = rebalance(self.snapshot, [self.service], now=self.now)
+        if plan.why:
+            self.reasons.append(plan.why)
+        return plan.changes
+
+    def _update(self) -> None:
+        step = self._next_update_step()
+        self.service_after = step.service
+        self.extra += step.extra
+        self.recheck_times += step.recheck_times
+        if step.why:
+            self.reasons.append(step.why)
+        if step.service.spec_version != self.service.spec_version:
+            return  # a rollback has just begun: the next decision works with its spec
+        capacity = StartFirstCapacity(self.snapshot, self.service, self.conditions)
+        blocking: list[Task] = []
+        for slot in self._slots().values():
+            if len(slot.live) < 2:
+                continue
+            if (until := keep_old_task_until(self.service, slot, now=self.now)) > self.now:
+                self.recheck_times.append(until)
+                continue
+            for task in superseded(self.snapshot, self.service, slot):
+                self._stop_replaced(slot, task, f"the task of spec version {self.service.spec_version} runs")
+            blocking += capacity.blocking_tasks(slot)
+        if blocking:
+            self._fall_back_to_stop_first(blocking)
+        for slot in step.replace:
+            stops_first = not updates_start_first(self.snapshot, self.service, slot)
+            # Start-first keeps only a running task; any other serves nothing while its replacement starts.
+            running = [] if stops_first else [t for t in slot.live if t.state is TaskState.RUNNING]
+            # With retries, the newer of two running tasks has not run for the monitor time yet.
+            retained = running[:1] if retries_failed_tasks(self.service) else running[-1:]
+            for task in (t for t in slot.live if t not in retained):
+                self._stop_replaced(slot, task, step.why)
+            node_id = str(slot.key) if isinstance(slot.key, str) else ""
+            self._create(0 if node_id else int(slot.key), node_id, self.now, step.why)
+
+    def _fall_back_to_stop_first(self, tasks: list[Task]) -> None:
+        due_at = stop_first_fallback_at(self.snapshot, self.service, now=self.now)
+        if due_at <= self.now:
+            for task in tasks:
+                self._set_desired_state(task, TaskState.SHUTDOWN, "no other node has capacity for its slot's new task")
+        elif math.isfinite(due_at):
+            self.recheck_times.append(due_at)
+
+    def _next_update_step(self) -> UpdateStep:
+        """Return the update's next step. Slots whose new task could not start now are left out and updated last."""
+        slots = self._slots()
+        removal = ""
+        if self.service.spec.stable_slots:
+            slots, removal = dict(reversed(list(slots.items()))), self._removal_in_progress()
+        waiting = {key: why for key, slot in slots.items() if (why := self._why_update_waits(slot, removal))}
+        if waiting:
+            slots = dict(sorted(slots.items(), key=lambda item: item[0] in waiting))
+        step = decide_update(self.snapshot, self.service, slots, now=self.now, was_adopted=self.has_adopted_version)
+        reasons = [waiting[slot.key] for slot in step.replace if slot.key in waiting]
+        status = step.service.update_status
+        if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+            if reasons:
+                status = with_reason(status, ReasonCode.UPDATE_BLOCKED.of(cause=reasons[0]))
+            elif update_reason(status).code == ReasonCode.UPDATE_BLOCKED:
+                status = with_reason(status, in_progress(status.state))
+        if status.reason is not None:
+            status = replace(status, reason=storable(self.snapshot, status.reason))
+        ready = tuple(slot for slot in step.replace if slot.key not in waiting)
+        return replace(step, service=replace(step.service, update_status=status), replace=ready)
+
+    def _removal_in_progress(self) -> str:
+        """Stable slots are scaled down before they are updated: doing both at once could cost a quorum."""
+        slots = self._slots()
+        is_shrinking = len(slots) > desired_replicas(self.snapshot, self.service)
+        if is_shrinking or slot_being_removed(self.snapshot, self.tasks.values(), slots):
+            return "the highest slots are being removed first"
+        return ""
+
+    def _why_update_waits(self, slot: Slot, removal: str) -> str:
+        if not slot.live or slot.live[-1].spec_version == self.service.spec_version:
+            return ""
+        if removal:
+            return removal
+        newest = slot.newest
+        if is_node_fault(newest) and (retry_at := retry_after_node_fault(slot, newest, now=self.now)) > self.now:
+            self.recheck_times.append(retry_at)
+            return f"the last attempt failed with the node condition {newest.status.node_condition}"
+        if self.has_cluster_volumes and (why := why_update_awaits_move(self.snapshot, self.service, slot)):
+            return why
+        return self.conditions.why_update_waits(slot)
+
+    def _start_ready_tasks(self) -> None:
+        for slot in self._slots().values():
+            waiting = [t for t in slot.live if t.desired_state is TaskState.READY]
+            for task in waiting:
+                # Never wait longer than the policy's longest delay.
+                longest = max(self.policy.delay_seconds, self.policy.max_delay_seconds)
+                if past_timestamp(task.start_after - longest, now=self.now) + longest > self.now:
+                    self.recheck_times.append(task.start_after)
+                elif task.id not in self.created and self._predecessors_stopped(slot, task):
+                    self._set_desired_state(task, TaskState.RUNNING)
+
+    def _await_ports(self) -> None:
+        if self.service.spec_version == 1 or self.service_after.spec_version != self.service.spec_version:
+            return  # nothing was ever replaced, or a rollback has just begun
+        waits = PortWaits(self.snapshot, self.service_after, self._slots(), now=self.now)
+        for task in waits.changed_tasks(self.created):
+            if task.id in self.created:
+                self.created[task.id] = task
+                self.table.put(task)
+            else:
+                self._put(task)
+        self.recheck_times += waits.recheck_times
+
+    def _predecessors_stopped(self, slot: Slot, task: Task) -> bool:
+        stopping = [t for t in slot.tasks if t.id != task.id and blocks_replacement(self.snapshot, t)]
+        if not stopping:
+            return True
+        if self.service.spec.stable_slots or has_writable_mount(self.service.spec.task_template):
+            # Never overlap two writers, or two members with the same identity, however long the first takes to stop.
+            return False
+        deadline = task.start_after + STOP_WAIT_SECONDS + max(map(self._stop_allowance_seconds, stopping))
+        self.recheck_times.append(deadline)
+        return deadline <= self.now
+
+    def _stop_allowance_seconds(self, task: Task) -> float:
+        """Return how long a task may take to stop: its drain delay plus its stop grace period."""
+        revision = self.snapshot.revision_of(task)
+        if revision is None:
+            return 0.0
+        container = revision.task_template.container_spec
+        return container.drain_delay_seconds + container.stop_grace_period_seconds
+
+    # -- the changes
+
+    def _set_desired_state(self, task: Task, state: TaskState, why: Why = "") -> None:
+        current = self.tasks.get(task.id)
+        if current is not None:
+            self._put(with_desired_state(current, state, str(why), storable(self.snapshot, why)))
+
+    def _stop_replaced(self, slot: Slot, task: Task, why: str) -> None:
+        """Stop a task; if another one of its slot runs, possibly only after its connections have closed."""
+        self._set_desired_state(task, TaskState.SHUTDOWN, why)
+        has_successor = any(t.id != task.id and t.state is TaskState.RUNNING for t in slot.live)
+        if has_successor and may_drain_connections(self.snapshot, self.service, slot, task):
+            self._put(replace(self.tasks[task.id], drain_connections_until=int(self.now) + CONNECTION_DRAIN_SECONDS))
+
+    def _put(self, task: Task) -> None:
+        self.tasks[task.id] = task
+        self.table.put(task)
+
+    def _replace(self, slot: Slot, decision: RestartDecision) -> None:
+        self.reasons.append(decision.why)
+        if decision.start_after is not None:
+            node_id = str(slot.key) if isinstance(slot.key, str) else ""
+            self._create(0 if node_id else int(slot.key), node_id, decision.start_after, decision.why)
+
+    def _create(self, slot: int, node_id: str, start_after: float, why: str) -> None:
+        others = self.table.tasks_in(node_id or slot)
+        task = Task(
+            id=self.new_id(),
+            created_at=self.now,
+            service_id=self.service.id,
+            slot=slot,
+            node_id=node_id,
+            spec_version=self.service.spec_version,
+            status=TaskStatus(state=TaskState.PENDING, timestamp=self.now, message="waiting for a node"),
+            desired_state=TaskState.RUNNING,
+            start_after=start_after,
+            why=why,
+            attempt=next_attempt(others),
+        )
+        if start_after > self.now or any(blocks_replacement(self.snapshot, t) for t in others):
+            task = replace(task, desired_state=TaskState.READY)
+            self.recheck_times.append(start_after)
+        self.created[task.id] = task
+        self.table.put(task)

@@ -1,0 +1,200 @@
+"""Compute the progress of a rolling update, slot by slot, from each slot's new task (pure).
+
+Everything is derived from stored state, so a new leader sees what the old one saw. A slot is *touched* when it needs a
+new task or has one, and *taken* when it has one. The new task of a taken slot is *broken* when it failed within the
+monitor time of its start, exited beside the task that it should replace, or did not run before the progress deadline;
+*settled* when the update may go on to the next slot; and *proven* when it ran for the whole monitor time. Only a slot's
+tasks of this update count (swarm-pitfalls.md, 31). A slot that was given up, or has completed and is not restarted,
+does not block the update.
+
+A task that its node failed to start is not broken: its slot stays unsettled until a retry runs, or until the update as
+a whole has made no progress for the progress deadline. A global task that waits for its node to recover has *lapsed*:
+it counts as neither a success nor a failure.
+
+A slot whose new task lacks a port of its predecessor is unsettled, and in the end may be broken (port_waits.py).
+
+With the failure action `retry` (retry.py), a slot is settled only once it is proven, and broken only once the
+restart policy has given it up.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct
+
+from pyswarm.common.rules.task_waits import progress_due_at, waits_for_volume_operation
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
+from pyswarm.manager.core.orchestrator.updates.port_waits import port_deadline
+from pyswarm.manager.core.orchestrator.updates.retry import awaits_restart, last_exited_task, last_failed_attempt
+from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.spec import UpdateConfig
+from pyswarm.proto.model.states import FailureAction, TaskState
+
+
+class UpdateProgress(Struct, frozen=True):
+    """`recheck_times` are the times at which this may change without any write."""
+
+    touched: int
+    taken: int
+    settled: int
+    idle: int
+    """Settled slots that do not run: broken, given up, or completed without a restart."""
+    lapsed: int
+    """Settled slots whose new task was lost with its node before it had succeeded or failed. They prove nothing."""
+    proven: int
+    broken: tuple[Task, ...]
+    recheck_times: tuple[float, ...]
+    retried: tuple[Task, ...] = ()
+    """The last task that exited in each slot that is being retried."""
+
+    @property
+    def unsettled(self) -> int:
+        return self.taken - self.settled
+
+    @property
+    def is_over(self) -> bool:
+        """Whether every slot that the update touches has a new task whose monitor period is over."""
+        return self.proven + self.lapsed + len(self.broken) >= self.touched
+
+
+def progress_of(
+    service: Service, slots: Mapping[SlotKey, Slot], dirty: Sequence[Slot], config: UpdateConfig, *, now: float
+) -> UpdateProgress:
+    """Return the progress of a service's update to its current spec version."""
+    taken = [slot for slot in slots.values() if any(t.spec_version == service.spec_version for t in slot.tasks)]
+    waiting = {slot.key for slot in dirty}
+    retries = config.failure_action is FailureAction.RETRY
+    settle_seconds = max(config.delay_seconds, config.monitor_seconds) if retries else config.delay_seconds
+    stalled = {} if retries else _stalled_slots(service, taken, config, now)
+    taken = [slot for slot in taken if slot.key not in waiting]
+    broken = [task for key, task in stalled.items() if key in waiting]
+    if not retries:
+        broken += [slot.newest for slot in dirty if _has_completed_beside_old_task(service, slot)]
+    recheck_times: list[float] = []
+    retried: list[Task] = []
+    settled = proven = idle = lapsed = 0
+    proven_at = 0.0
+    for slot in taken:
+        if retries:
+            failed = last_failed_attempt(service, slot, now=now)
+        else:
+            failed = _broken_task(service, slot, config, now) or stalled.get(slot.key)
+        settled_before = settled
+        new_tasks = [t for t in slot.live if t.spec_version == service.spec_version]
+        running_at = max(
+            (past_timestamp(t.status.timestamp, now=now) for t in new_tasks if t.state is TaskState.RUNNING),
+            default=None,
+        )
+        for task in new_tasks:
+            if task.port_wait is not None and (deadline := port_deadline(service, task)) is not None:
+                running_at = None
+                if deadline.fails:
+                    recheck_times.append(deadline.at)
+                    failed = failed or (task if deadline.at <= now else None)
+        if failed is not None:
+            broken.append(failed)
+            settled += 1
+            idle += not slot.is_running
+        elif running_at is not None:
+            settled += running_at + settle_seconds <= now
+            proven += running_at + config.monitor_seconds <= now
+            recheck_times.append(running_at + settle_seconds)
+            # Recheck only at the latest time, because an update or canary step ends when all slots are proven. A
+            # recheck for each of thousands of slots would mean rechecking constantly.
+            proven_at = max(proven_at, running_at + config.monitor_seconds)
+        elif any(map(_waits_for_node_recovery, new_tasks)):
+            settled += 1
+            idle += not slot.is_running
+            lapsed += 1
+        elif not slot.live and not _awaits_next_task(service, slot, retries=retries):
+            settled += 1
+            idle += 1
+            has_failed = slot.newest.state.is_failure and not is_node_fault(slot.newest)
+            has_ended = has_failed or slot.newest.state is TaskState.COMPLETE
+            proven += has_ended
+            lapsed += not has_ended
+        if retries:
+            if settled == settled_before and (exited := last_exited_task(service, slot)) is not None:
+                retried.append(exited)
+        elif failed is None and config.progress_deadline_seconds:
+            recheck_times += [_due_at(service, t, config) for t in new_tasks if t.state < TaskState.RUNNING]
+    later = tuple(at for at in (*recheck_times, proven_at) if at > now)
+    touched = len(taken) + len(dirty)
+    return UpdateProgress(touched, len(taken), settled, idle, lapsed, proven, tuple(broken), later, tuple(retried))
+
+
+def _awaits_next_task(service: Service, slot: Slot, *, retries: bool) -> bool:
+    return (slot.newest.is_wanted and is_node_fault(slot.newest)) or (retries and awaits_restart(service, slot))
+
+
+def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> Task | None:
+    """Return the task that makes the slot count as broken; each slot counts once."""
+    for task in slot.tasks:
+        if task.spec_version != service.spec_version or is_node_fault(task) or was_stopped_for_volume(task):
+            continue
+        if task.state.is_failure and task.created_at >= service.update_status.started_at:
+            ran = task.status.timestamp - task.status.running_at if task.status.running_at else 0.0
+            if ran <= config.monitor_seconds:
+                return task
+        elif task.is_live and is_overdue(service, task, config, now):
+            return task
+    return None
+
+
+def _has_completed_beside_old_task(service: Service, slot: Slot) -> bool:
+    """Whether a start-first update's new task exited with 0 and never took over. Its slot would be taken endlessly."""
+    task, started_at = slot.newest, service.update_status.started_at
+    is_of_update = task.spec_version == service.spec_version and 0 < started_at <= task.created_at
+    return is_of_update and task.state is TaskState.COMPLETE and slot.is_running
+
+
+def _waits_for_node_recovery(task: Task) -> bool:
+    return task.state is TaskState.PENDING and bool(task.status.node_condition)
+
+
+def _stalled_slots(service: Service, taken: Sequence[Slot], config: UpdateConfig, now: float) -> dict[SlotKey, Task]:
+    """Return the slots whose newest task a node failed to start, if no new task has started for the progress deadline.
+
+    That ends an update to an image that fits on no node's disk. The slots of a global service have no other node.
+    """
+    faults = {slot.key: slot.newest for slot in taken if is_node_fault(slot.newest)}
+    if not faults or not config.progress_deadline_seconds or service.spec.mode.is_per_node:
+        return {}
+    starts = (t.status.running_at for slot in taken for t in slot.tasks if t.spec_version == service.spec_version)
+    last_progress = max(service.update_status.started_at or now, *starts)
+    allowed = config.progress_deadline_seconds + max(config.delay_seconds, config.monitor_seconds)
+    return faults if last_progress + allowed <= now else {}
+
+
+def is_overdue(service: Service, task: Task, config: UpdateConfig, now: float) -> bool:
+    """Whether a task has missed its progress deadline (swarm-pitfalls.md, 36)."""
+    is_excused = _waits_for_node_recovery(task) or waits_for_volume_operation(task)
+    is_bounded = bool(config.progress_deadline_seconds) and not is_excused
+    return is_bounded and task.state < TaskState.RUNNING and _due_at(service, task, config) <= now
+
+
+def _due_at(service: Service, task: Task, config: UpdateConfig) -> float:
+    """Return the deadline by which a task must run. A resumed update restarts the deadline of existing tasks."""
+    since = max(task.created_at, task.start_after, service.update_status.started_at)
+    return progress_due_at(task, config.progress_deadline_seconds, since=since)
+
+
+def allowed_by_canary(progress: UpdateProgress, config: UpdateConfig) -> int:
+    """Return how many slots may be taken: those of the first step whose slots are not all proven yet.
+
+    Each lapsed slot allows one more slot to be taken.
+    """
+    finished = progress.proven + len(progress.broken)
+    for step in config.canary:
+        count = slots_of_step(step, progress.touched)
+        if finished < count:
+            return count + progress.lapsed
+    return progress.touched
+
+
+def slots_of_step(step: str, slots: int) -> int:
+    """Return the number of slots in a canary step: a count, or a percentage of `slots` rounded up."""
+    if step.endswith("%"):
+        return min(slots, -(-slots * int(step[:-1]) // 100))
+    return min(slots, int(step))

@@ -1,0 +1,84 @@
+"""The failure action `retry`: an update neither pauses at a failed task nor goes past it (pure).
+
+A failed new task is restarted by the restart policy, also beside the old task of a start-first update. Its slot
+occupies the update's parallelism until a new task has run for the monitor time, and the old task runs until then. Only
+a slot that the restart policy gives up counts as failed, and pauses the update.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from pyswarm.common.rules.task_waits import current_update_config
+from pyswarm.manager.core.orchestrator.restart import restart_after_exit
+from pyswarm.manager.core.orchestrator.slots import Slot
+from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
+from pyswarm.manager.core.tasks.conditions import is_node_fault
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
+from pyswarm.proto.model.states import FailureAction, TaskState, UpdateState
+
+_FINISHED: Final = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+
+
+def retries_failed_tasks(service: Service) -> bool:
+    """Whether the service's next or unfinished update or rollback has the failure action `retry`."""
+    is_retry = current_update_config(service).failure_action is FailureAction.RETRY
+    return is_retry and service.update_status.state not in _FINISHED
+
+
+def restarts_beside_old_task(service: Service, slot: Slot) -> bool:
+    """Whether the restart policy decides on the slot's ended new task, although an older task is still live."""
+    return (
+        retries_failed_tasks(service)
+        and service.update_status.state is not UpdateState.UNSET
+        and _has_exited(service, slot.newest)
+        and all(task.spec_version < service.spec_version for task in slot.live)
+    )
+
+
+def awaits_restart(service: Service, slot: Slot) -> bool:
+    """Whether the slot's new task has ended, and its replacement is created only after the restart delay."""
+    return slot.newest.is_wanted and _has_exited(service, slot.newest)
+
+
+def last_failed_attempt(service: Service, slot: Slot, *, now: float) -> Task | None:
+    """Return the slot's failed new task if the restart policy allows no other. A resumed update ignores it."""
+    task = slot.newest
+    if not _has_exited(service, task) or task.created_at < service.update_status.started_at:
+        return None
+    if task.state is TaskState.COMPLETE and not slot.live:
+        return None
+    decision = restart_after_exit(slot, task, service.spec.task_template.restart_policy, now=now)
+    return task if decision.start_after is None else None
+
+
+def last_exited_task(service: Service, slot: Slot) -> Task | None:
+    return next((task for task in reversed(slot.tasks) if _has_exited(service, task)), None)
+
+
+def keep_old_task_until(service: Service, slot: Slot, *, now: float) -> float:
+    """Return when the slot's running new task will have run for the monitor time; 0 if nothing waits for that."""
+    if not retries_failed_tasks(service):
+        return 0.0
+    running = (t for t in slot.live if t.spec_version == service.spec_version and t.state is TaskState.RUNNING)
+    monitor_seconds = current_update_config(service).monitor_seconds
+    return min((past_timestamp(t.status.timestamp, now=now) + monitor_seconds for t in running), default=0.0)
+
+
+def is_proven(slot: Slot, monitor_seconds: float, *, now: float) -> bool:
+    """Whether all live tasks of a slot have run for the monitor time. A task in a crash loop runs only briefly."""
+    return all(t.state is TaskState.RUNNING and t.status.timestamp + monitor_seconds <= now for t in slot.live)
+
+
+def retry_reason(exited: Sequence[Task], monitor_seconds: float) -> StateReason:
+    """Return the update's reason. It names no task, so that another crash does not rewrite the service."""
+    status = exited[0].status
+    slots = "1 slot" if len(exited) == 1 else f"{len(exited)} slots"
+    cause = status.err or status.message or status.state.name.lower()
+    return ReasonCode.UPDATE_RETRYING.of(seconds=f"{monitor_seconds:g}", slots=slots, cause=cause)
+
+
+def _has_exited(service: Service, task: Task) -> bool:
+    """Whether a task of the current spec has ended by itself, and not because of its node."""
+    has_ended = task.state in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
+    return has_ended and task.spec_version == service.spec_version and not is_node_fault(task)

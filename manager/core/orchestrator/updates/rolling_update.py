@@ -1,0 +1,348 @@
+"""Decide the next step of a rolling update or rollback (pure).
+
+The progress of each slot's new task comes from `progress.py`, which uses only stored state. So a new leader
+continues a half-done update without creating anything twice (swarm-pitfalls.md, 34). Slots are taken in the order given
+(ascending; descending for stable slots), those that do not run first. At most `parallelism` of them lack a settled new
+task at any time, and stop-first never leaves fewer than replicas - parallelism running, not counting broken or given-up
+slots. Canary steps limit how many are taken before those of the previous step are proven.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.rules.mount_claims import has_exclusive_mount
+from pyswarm.common.rules.served_ports import lost_port_problem
+from pyswarm.common.rules.task_waits import current_update_config, is_retrying
+from pyswarm.manager.core.allocator.network_usage import networks_of
+from pyswarm.manager.core.allocator.ports import allocate_ports
+from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
+from pyswarm.manager.core.operations.cluster_volumes import with_conversions_kept
+from pyswarm.manager.core.operations.network_references import restore_removed_networks, with_networks
+from pyswarm.manager.core.operations.secrets import with_references
+from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
+from pyswarm.manager.core.orchestrator.replica_count import scale_changes, with_current_count
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
+from pyswarm.manager.core.orchestrator.updates.progress import (
+    UpdateProgress,
+    allowed_by_canary,
+    is_overdue,
+    progress_of,
+)
+from pyswarm.manager.core.orchestrator.updates.retry import (
+    awaits_restart,
+    is_proven,
+    last_failed_attempt,
+    restarts_beside_old_task,
+    retry_reason,
+)
+from pyswarm.manager.core.tasks.placement import satisfies
+from pyswarm.manager.features.routes.writes import as_requested, finish_routes, prepare_proxy_network
+from pyswarm.manager.store.changes import Change, Create, Expect, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.objects import Revision, Service, Task, UpdateStatus, revision_id
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
+from pyswarm.proto.model.spec import UpdateConfig
+from pyswarm.proto.model.states import FailureAction, TaskState, UpdateOrder, UpdateState
+
+
+class UpdateStep(Struct, frozen=True):
+    """`service` is the record to store, and `replace` lists the slots whose live tasks must be replaced now."""
+
+    service: Service
+    replace: tuple[Slot, ...] = ()
+    extra: tuple[Change, ...] = ()
+    recheck_times: tuple[float, ...] = ()
+    why: str = ""
+
+
+def decide_update(
+    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float, was_adopted: bool = False
+) -> UpdateStep:
+    """Return the next step; an empty one when every slot is up to date or the update is paused.
+
+    `was_adopted` is true if pending tasks have just adopted the current version in place (pending_revision.py).
+    """
+    state = service.update_status.state
+    must_be_replaced = _Outdated(snapshot, service)
+    dirty = [slot for slot in slots.values() if _needs_new_task(service, slot, must_be_replaced)]
+    config = current_update_config(service)
+    if config.failure_action is FailureAction.RETRY:
+        dirty = [slot for slot in dirty if not _is_left_to_restart_policy(service, slot, now)]
+    if not dirty and state is UpdateState.UNSET and (was_adopted or _has_older_tasks(service, slots)):
+        violations = placement_violations(snapshot, service)
+        why: Why = "no task had to be replaced"
+        if violations:
+            why = ReasonCode.TASKS_VIOLATE_SPEC.of(violations="; ".join((*violations, how_to_enforce(service))))
+        done = _with_status(service, UpdateState.COMPLETED, now, why)
+        return UpdateStep(done, why="every task fits the new spec")
+    if not dirty and state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+        return UpdateStep(service)
+    if state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
+        return UpdateStep(service)
+    progress = progress_of(service, slots, dirty, config, now=now)
+    if progress.broken and _exceeds_failure_ratio(progress, config):
+        return _on_failure(snapshot, service, config, progress.broken, now)
+    service = _with_retry_reason(service, progress, config)
+    if not dirty:
+        return _finish(service, progress, now)
+    return _advance(snapshot, service, slots, dirty, config, progress, now)
+
+
+def _is_left_to_restart_policy(service: Service, slot: Slot, now: float) -> bool:
+    """Whether a slot with only its old task keeps its place in the update, instead of being taken again at once."""
+    if not restarts_beside_old_task(service, slot):
+        return False
+    return awaits_restart(service, slot) or last_failed_attempt(service, slot, now=now) is not None
+
+
+def _with_retry_reason(service: Service, progress: UpdateProgress, config: UpdateConfig) -> Service:
+    status = service.update_status
+    if progress.retried:
+        reason = retry_reason(progress.retried, config.monitor_seconds)
+    elif is_retrying(service):
+        reason = in_progress(status.state)
+    else:
+        return service
+    return replace(service, update_status=with_reason(status, reason))
+
+
+def in_progress(state: UpdateState) -> StateReason:
+    kind = "rollback" if state is UpdateState.ROLLBACK_STARTED else "update"
+    return ReasonCode.UPDATE_PHASE.of(kind=kind, phase="in progress")
+
+
+def with_reason(status: UpdateStatus, why: Why) -> UpdateStatus:
+    """Return the status with a new message and reason. The reconciler drops a reason that cannot be stored yet."""
+    return replace(status, message=str(why), reason=why if isinstance(why, StateReason) else None)
+
+
+def _exceeds_failure_ratio(progress: UpdateProgress, config: UpdateConfig) -> bool:
+    """Failures count against the slots that the update touches, not against all (swarm-pitfalls.md, 32).
+
+    With canary steps they count against the slots taken so far: a failed canary is one failure out of one. An update
+    with the failure action `continue` tolerates all failures.
+    """
+    if config.failure_action is FailureAction.CONTINUE:
+        return False
+    total = progress.taken if config.canary else progress.touched
+    return len(progress.broken) / max(1, total) > config.max_failure_ratio
+
+
+def _needs_new_task(service: Service, slot: Slot, must_be_replaced: "_Outdated") -> bool:
+    """Whether a slot holds outdated tasks only: no new one yet, and none that a rollback may simply keep.
+
+    A numbered slot without a live task was given up by the restart policy, and a new spec gets a new attempt. The
+    empty slot of a global service is filled by reconcile.py when its node is eligible.
+    """
+    if not slot.live:
+        return isinstance(slot.key, int) and slot.newest.spec_version < service.spec_version
+    return all(must_be_replaced(task) for task in slot.live)
+
+
+def _has_older_tasks(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
+    """Whether tasks of an earlier spec version are live. If so, the status must say that they need no replacing."""
+    return service.spec_version > 1 and any(
+        t.spec_version < service.spec_version for slot in slots.values() for t in slot.live
+    )
+
+
+def superseded(snapshot: Snapshot, service: Service, slot: Slot) -> tuple[Task, ...]:
+    """Return the tasks that may be stopped now, because another task of the slot runs the service's current spec."""
+    if len(slot.live) < 2:
+        return ()
+    running = [t for t in slot.live if t.state is TaskState.RUNNING]
+    if any(t.spec_version == service.spec_version for t in running):
+        return tuple(t for t in slot.live if t.spec_version < service.spec_version)
+    must_be_replaced = _Outdated(snapshot, service)
+    outdated = tuple(t for t in slot.live if must_be_replaced(t))
+    return outdated if any(t not in outdated for t in running) else ()
+
+
+def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> bool:
+    """Whether a slot's old task runs on until the new one does.
+
+    If either has an exclusive mount the new task could never start, so the slot is updated stop-first.
+    """
+    is_start_first = current_update_config(service).order is UpdateOrder.START_FIRST
+    if service.spec.stable_slots or not is_start_first or has_exclusive_mount(service.spec.task_template):
+        return False
+    revisions = (snapshot.revision_of(task) for task in slot.live)
+    return not any(revision is not None and has_exclusive_mount(revision.task_template) for revision in revisions)
+
+
+class _Outdated:
+    """Whether a live task must be replaced for the service's present spec.
+
+    A change of placement alone restarts nothing that still fits where it is (swarm-pitfalls.md, 37), nor does a new
+    version of a file that is replaced in place. The result is cached for each earlier spec and each node.
+    """
+
+    def __init__(self, snapshot: Snapshot, service: Service) -> None:
+        self._snapshot = snapshot
+        self._service = service
+        self._specs: dict[int, bool] = {}
+        self._nodes: dict[str, bool] = {}
+
+    def __call__(self, task: Task) -> bool:
+        version = task.spec_version
+        if version == self._service.spec_version:
+            return False
+        has_changed = self._specs.get(version)
+        if has_changed is None:
+            has_changed = self._specs[version] = self._has_changed_spec(task)
+        if has_changed:
+            return True
+        is_excluded = self._nodes.get(task.node_id)
+        if is_excluded is None:
+            is_excluded = self._nodes[task.node_id] = self._violates_constraints(task.node_id)
+        return is_excluded
+
+    def _has_changed_spec(self, task: Task) -> bool:
+        old = self._snapshot.revision_of(task)
+        return old is None or not differs_only_in_placement(old, self._service)
+
+    def _violates_constraints(self, node_id: str) -> bool:
+        node = self._snapshot.node(node_id)
+        return node is not None and not satisfies(node, self._service.spec.task_template.placement.constraints)
+
+
+def _index_text(snapshot: Snapshot, service: Service) -> str:
+    """Return " (index N)" for the Raft index at which the service got its current spec."""
+    revision = snapshot.revision(revision_id(service.id, service.spec_version))
+    return "" if revision is None else f" (index {revision.version})"
+
+
+def _advance(
+    snapshot: Snapshot,
+    service: Service,
+    slots: Mapping[SlotKey, Slot],
+    dirty: Sequence[Slot],
+    config: UpdateConfig,
+    progress: UpdateProgress,
+    now: float,
+) -> UpdateStep:
+    parallelism = config.parallelism or len(slots)
+    free_slots = min(parallelism - progress.unsettled, allowed_by_canary(progress, config) - progress.taken)
+    running = sum(slot.is_running for slot in slots.values())
+    min_running = len(slots) - parallelism - progress.idle
+    is_stable = bool(service.spec.stable_slots)
+    if is_stable and not running and not config.canary:
+        # The members of a quorum become ready only together, so one corrected member alone would wait forever.
+        free_slots = len(dirty)
+    chosen: list[Slot] = []
+    if config.failure_action is FailureAction.RETRY:
+        # The slots that an earlier update was retrying come first, even if their task runs at this moment.
+        dirty = sorted(dirty, key=lambda slot: is_proven(slot, config.monitor_seconds, now=now))
+    # Slots that are not running come first, because replacing them disrupts nothing.
+    for slot in sorted(dirty, key=lambda slot: (slot.is_running, is_stable and slot.is_ready)):
+        if len(chosen) >= free_slots:
+            break
+        if slot.is_running and not updates_start_first(snapshot, service, slot):
+            if running <= min_running:
+                break
+            running -= 1
+        chosen.append(slot)
+    return UpdateStep(
+        service if service.update_status.started_at else _mark_started(service, now),
+        replace=tuple(chosen),
+        recheck_times=progress.recheck_times,
+        why=f"updating to spec version {service.spec_version}{_index_text(snapshot, service)}" if chosen else "",
+    )
+
+
+def _mark_started(service: Service, now: float) -> Service:
+    """Return the service with its update, or its requested rollback, marked as started now."""
+    is_rollback = service.update_status.state is UpdateState.ROLLBACK_STARTED
+    state = UpdateState.ROLLBACK_STARTED if is_rollback else UpdateState.UPDATING
+    return _with_status(service, state, now, in_progress(state))
+
+
+def _finish(service: Service, progress: UpdateProgress, now: float) -> UpdateStep:
+    """Every slot has a new task: the update is complete once all have run for the monitoring time."""
+    if not progress.is_over:
+        return UpdateStep(service, recheck_times=progress.recheck_times)
+    rolled_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
+    state = UpdateState.ROLLBACK_COMPLETED if rolled_back else UpdateState.COMPLETED
+    why: Why = ReasonCode.UPDATE_PHASE.of(kind="rollback" if rolled_back else "update", phase="completed")
+    if progress.broken:
+        why = f"{why}; {len(progress.broken)} of {progress.touched} tasks failed, which is tolerated"
+    return UpdateStep(_with_status(service, state, now, why), why="every slot has the new spec")
+
+
+def _on_failure(
+    snapshot: Snapshot, service: Service, config: UpdateConfig, broken: Sequence[Task], now: float
+) -> UpdateStep:
+    rolls_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
+    text = f"{len(broken)} of the update's tasks failed; task {broken[0].id}: {_cause(service, broken[0], config, now)}"
+    if config.failure_action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
+        try:
+            return start_rollback(snapshot, service, now=now, why=text)
+        except SwarmError as error:
+            text = f"{text}; it cannot be rolled back: {error.message}"
+    # A failing rollback pauses and stays paused (swarm-pitfalls.md, 33).
+    state = UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED
+    return UpdateStep(_with_status(service, state, now, text), why=text)
+
+
+def _cause(service: Service, task: Task, config: UpdateConfig, now: float) -> str:
+    if task.state is TaskState.COMPLETE:
+        return "it exited with status 0 before it could replace the running task"
+    problem = lost_port_problem(service, task) if task.is_live else None
+    message = problem.cause if problem else task.status.err or task.status.message
+    if is_overdue(service, task, config, now):
+        return f"did not run within {config.progress_deadline_seconds:g} s: {message or task.state.name.lower()}"
+    return message
+
+
+def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str) -> UpdateStep:
+    """Return the service with its previous spec as a new revision; automatic rollback happens once.
+
+    Raises if the service's previous ports, routes, secrets, configs or networks are taken or gone.
+    """
+    assert service.previous_spec is not None
+    requested = as_requested(service.previous_spec)
+    if service.spec.endpoint_spec.routes:
+        from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes  # not loaded in other clusters
+        from pyswarm.manager.features.routes.option_guards import with_current_protection
+
+        check_rollback_keeps_routes(snapshot, service)
+        (requested,) = with_current_protection(snapshot, (service,), (requested,))
+    view, restored = restore_removed_networks(snapshot, service, service.previous_spec)
+    spec = with_networks(view, with_references(snapshot, requested), is_rollback=True)
+    view, proxy_network = prepare_proxy_network(snapshot, (spec,))
+    rolled_back = replace(
+        service,
+        spec=with_conversions_kept(snapshot, service, with_current_count(snapshot, service, spec)),
+        previous_spec=None,
+        ports=allocate_ports(snapshot, spec, service),
+        virtual_addresses=allocate_virtual_ips(view, spec, service),
+        spec_version=service.spec_version + 1,
+        update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message=why),
+    )
+    expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
+    _, *others = finish_routes(snapshot, (Update(rolled_back), *restored, *proxy_network))
+    extra = (Create(revision_for(rolled_back)), *scale_changes(snapshot, rolled_back), *others, *expected)
+    return UpdateStep(rolled_back, extra=extra, why=f"rolling back: {why}")
+
+
+def revision_for(service: Service) -> Revision:
+    """Return the revision that the tasks of the service's current spec version refer to."""
+    return Revision(
+        id=revision_id(service.id, service.spec_version),
+        service_id=service.id,
+        spec_version=service.spec_version,
+        task_template=service.spec.task_template,
+        ports=service.ports,
+        service_name=service.spec.name,
+    )
+
+
+def _with_status(service: Service, state: UpdateState, now: float, why: Why) -> Service:
+    status = service.update_status
+    is_end = state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+    updated = UpdateStatus(state, started_at=status.started_at or now, completed_at=now if is_end else 0.0)
+    return replace(service, update_status=with_reason(updated, why))

@@ -1,0 +1,74 @@
+"""Detect start-first updates that deadlock because the new task needs capacity that the old one holds (pure).
+
+With a host port, a limit of replicas per node, full nodes or a full network, a slot's new task may fit nowhere while
+the old one runs, and the old one runs until there is a new one (swarm-pitfalls.md, 35). Such a slot is updated
+stop-first. A task that would not fit either way is left waiting, since stopping the old one would not help.
+"""
+
+from pyswarm.manager.core.allocator.addresses import full_network_name
+from pyswarm.manager.core.allocator.network_usage import networks_of
+from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
+from pyswarm.manager.core.orchestrator.slots import Slot
+from pyswarm.manager.core.scheduler.filters import has_capacity, passes_fixed_filters
+from pyswarm.manager.core.scheduler.node_info import holds_resources
+from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations
+from pyswarm.manager.core.scheduler.volume_placement import awaited_volume_nodes_of
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Revision, Service, Task
+from pyswarm.proto.model.states import TaskState
+
+
+class StartFirstCapacity:
+    """The capacity that a service's slots would have without their old tasks. Each node is counted only once."""
+
+    def __init__(self, snapshot: Snapshot, service: Service, conditions: ConditionPolicy) -> None:
+        self._conditions = conditions
+        self._snapshot = snapshot
+        self._service = service
+        self._table = NodeTable(Snapshot.of(version=1))
+        self._locations = VolumeLocations(snapshot)
+
+    def blocking_tasks(self, slot: Slot) -> tuple[Task, ...]:
+        """Return the outdated task that must stop for the slot's new task to fit, if the scheduler rejected that."""
+        if len(slot.live) < 2:
+            return ()
+        version = self._service.spec_version
+        waiting = [t for t in slot.live if t.spec_version == version and t.state is TaskState.PENDING and t.status.err]
+        if not waiting:
+            return ()
+        outdated = [t for t in slot.live if t.spec_version < version and t.node_id]
+        return tuple(t for t in outdated if self._fits_in_its_place(waiting[0], t))[:1]
+
+    def _fits_in_its_place(self, waiting: Task, old: Task) -> bool:
+        node = self._snapshot.node(old.node_id)
+        revision, old_revision = self._snapshot.revision_of(waiting), self._snapshot.revision_of(old)
+        if node is None or revision is None or old_revision is None:
+            return False
+        if not self._frees_needed_address(waiting, revision, old_revision):
+            return False
+        volume_nodes = awaited_volume_nodes_of(self._snapshot, waiting, self._locations)
+        if volume_nodes and all(volume_node.node_id != node.id for volume_node in volume_nodes):
+            return False  # it waits for its data on another node
+        networks = networks_of(self._snapshot, revision.task_template)
+        self._table.encrypted.update(network.id for network in networks if network.spec.is_encrypted)
+        if node.id not in self._table.infos:
+            self._table.node_changed(node, self._snapshot)
+        info = self._table.infos[node.id]
+        info.tolerated = self._conditions.tolerated  # the table here does not hold all nodes
+        if not passes_fixed_filters(info, revision):
+            return False
+        if not holds_resources(old):
+            return has_capacity(info, revision)
+        self._table.take_off_node(old, old_revision)
+        fits = has_capacity(info, revision)
+        self._table.put_back(old, old_revision)
+        return fits
+
+    def _frees_needed_address(self, waiting: Task, revision: Revision, old_revision: Revision) -> bool:
+        """Whether the old task is on the network that has no address for the new one, if there is such a network."""
+        if not (name := full_network_name(waiting)):
+            return True
+        shared = {network.id for network in networks_of(self._snapshot, old_revision.task_template)}
+        networks = networks_of(self._snapshot, revision.task_template)
+        return any(network.id in shared and network.spec.name == name for network in networks)

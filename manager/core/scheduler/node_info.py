@@ -1,0 +1,157 @@
+"""The scheduler's state of one node: free capacity, tasks by service, host ports, recent failures.
+
+Mutable, and changed only by node_table.py. It reads no clock: the caller passes the time.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Container
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.affinity import parse_affinity
+from pyswarm.manager.core.scheduler.generic_resources import GenericResourcePool
+from pyswarm.manager.core.scheduler.penalties import Penalties
+from pyswarm.proto.model.conditions import Severity
+from pyswarm.proto.model.objects import Node, Revision, Task
+from pyswarm.proto.model.resources import NO_RESOURCES, GenericResource, Resources
+from pyswarm.proto.model.spec import PortConfig, reservations_of
+from pyswarm.proto.model.states import PublishMode, TaskState
+
+FAILURES_MAX = 5
+FAILURE_WINDOW_SECONDS = 300.0
+"""A node where this version of a service recently failed this many times is tried last (SwarmKit scheduler.go)."""
+
+_ASSIGNED, _RUNNING = TaskState.ASSIGNED, TaskState.RUNNING
+"""Looked up once, because every task event is compared with them."""
+
+Rank = tuple[bool, int, int, str]
+"""(has recent failures, active tasks of the service, all active tasks, node id)."""
+
+
+@dataclass(slots=True)
+class NodeInfo:
+    node: Node
+    free: Resources
+    active_total: int = 0
+    tasks_of_service: dict[str, int] = field(default_factory=dict)
+    """Tasks that hold resources here, including those that are stopping. The filters use these counts."""
+    stopping_of_service: dict[str, int] = field(default_factory=dict)
+    """The subset of those tasks that are stopping. Spreading ignores them."""
+    failed_at: dict[str, list[float]] = field(default_factory=dict)
+    """When tasks of a revision failed here, oldest first, at most `FAILURES_MAX`."""
+    host_ports: Counter[tuple[int, str]] = field(default_factory=Counter)
+    generic: GenericResourcePool | None = None
+    """The node's free generic resources, or None if it has none."""
+    anti_affinities: Counter[str] = field(default_factory=Counter)
+    """The anti-affinities of its tasks, which new tasks must also respect."""
+    encrypted: Container[str] = ()
+    """Ids of the networks that are encrypted: one set for all nodes."""
+    cluster_images: Container[str] = field(default=(), compare=False)
+    """Ids of the images that the cluster stores, which Engine nodes cannot fetch: one set for all nodes."""
+    tolerated: Callable[[Revision], Severity] = field(default=lambda _: Severity.NONE, compare=False, repr=False)
+    """The severity of node conditions that a revision's tasks must tolerate; it depends on the other nodes."""
+    penalties: Penalties = field(default_factory=Penalties, compare=False)
+    """Shared by all nodes."""
+    own_id_set: frozenset[str] = field(init=False, compare=False, repr=False)
+    """A set that contains only this node's id."""
+
+    def __post_init__(self) -> None:
+        self.own_id_set = frozenset((self.node.id,))
+
+    def take(
+        self, service_id: str, revision: Revision, units: tuple[GenericResource, ...] = (), *, is_active: bool = True
+    ) -> None:
+        template = revision.task_template
+        if (requested := reservations_of(template)) != NO_RESOURCES:
+            self.free -= requested
+        self.tasks_of_service[service_id] = self.tasks_of_service.get(service_id, 0) + 1
+        if is_active:
+            self.active_total += 1
+        else:
+            self.stopping_of_service[service_id] = self.stopping_of_service.get(service_id, 0) + 1
+        if revision.ports:
+            self.host_ports.update(host_ports(revision.ports))
+        if units and self.generic is not None:
+            self.generic.take(units)
+        if template.placement.affinities:
+            self.anti_affinities.update(anti_affinities_of(revision))
+
+    def release(
+        self, service_id: str, revision: Revision, units: tuple[GenericResource, ...] = (), *, is_active: bool = True
+    ) -> None:
+        if units and self.generic is not None:
+            self.generic.release(units)
+        if revision.task_template.placement.affinities:
+            self.anti_affinities.subtract(anti_affinities_of(revision))
+            self.anti_affinities = +self.anti_affinities
+        self.free += reservations_of(revision.task_template)
+        _decrement(self.tasks_of_service, service_id)
+        if is_active:
+            self.active_total -= 1
+        else:
+            _decrement(self.stopping_of_service, service_id)
+        if revision.ports:
+            self.host_ports.subtract(host_ports(revision.ports))
+
+    def is_failing(self, revision_id: str, now: float) -> bool:
+        if self.penalties.revisions and self.penalties.ranks_last(self.node.id, revision_id, now):
+            return True
+        failure_times = self.failed_at.get(revision_id)
+        return (
+            failure_times is not None
+            and len(failure_times) >= FAILURES_MAX
+            and failure_times[0] > now - FAILURE_WINDOW_SECONDS
+        )
+
+    def has_failed_start(self, revision_id: str, now: float) -> bool:
+        return revision_id in self.penalties.revisions and self.penalties.has_failed(self.node.id, revision_id, now)
+
+    def active_of_service(self, service_id: str) -> int:
+        """Return how many tasks of a service are on this node and not stopping."""
+        return self.tasks_of_service.get(service_id, 0) - self.stopping_of_service.get(service_id, 0)
+
+    def rank(self, service_id: str, revision_id: str, now: float) -> Rank:
+        """Return the node's sort key: nodes without failures first, then by tasks of this service, all tasks and id."""
+        return (
+            self.is_failing(revision_id, now),
+            self.active_of_service(service_id) + self.has_failed_start(revision_id, now),
+            self.active_total,
+            self.node.id,
+        )
+
+    @property
+    def fullness(self) -> float:
+        """The share of the node that is reserved: of CPUs or of memory, whichever is more."""
+        capacity = capacity_of(self.node)
+        cpus = 1 - self.free.nano_cpus / capacity.nano_cpus if capacity.nano_cpus else 0.0
+        memory = 1 - self.free.memory_bytes / capacity.memory_bytes if capacity.memory_bytes else 0.0
+        return max(cpus, memory)
+
+    def uses(self, port: tuple[int, str]) -> bool:
+        return self.host_ports[port] > 0
+
+
+def capacity_of(node: Node) -> Resources:
+    """Return what tasks may reserve on a node: its allocatable resources, or all of them if it reports none."""
+    total, allocatable = node.description.resources, node.description.allocatable
+    return total if allocatable is None else replace(allocatable, generic=total.generic)
+
+
+def _decrement(counts: dict[str, int], key: str) -> None:
+    counts[key] -= 1
+    if not counts[key]:
+        del counts[key]
+
+
+def host_ports(ports: tuple[PortConfig, ...]) -> set[tuple[int, str]]:
+    return {(p.published_port, p.protocol) for p in ports if p.publish_mode is PublishMode.HOST and p.published_port}
+
+
+def anti_affinities_of(revision: Revision) -> set[str]:
+    return {text for text in revision.task_template.placement.affinities if not parse_affinity(text).is_near}
+
+
+def holds_resources(task: Task) -> bool:
+    """Whether a task counts on its node. A stopping task holds its resources until it has ended."""
+    return bool(task.node_id) and _ASSIGNED <= task.status.state <= _RUNNING

@@ -1,0 +1,453 @@
+"""The scheduler's node table: free capacity, tasks by service, host ports and recent failures of all nodes.
+
+It is built from one snapshot and updated from store events, so that a decision never iterates over all tasks. A booking
+is a placement that has not been written to the store yet. It is counted at once, because the filters of the next
+decision must see it. It is confirmed when its event comes back from the store, or rolled back if its write failed. The
+table is mutable and owned by the scheduler's caller. It reads no clock.
+"""
+
+import heapq
+from collections import defaultdict
+from collections.abc import Callable, Collection, Hashable, Iterable
+from functools import partial
+from operator import attrgetter
+
+from msgspec import Struct
+
+from pyswarm.common.rules.agent_features import required_features
+from pyswarm.common.specs.privileges import task_privileges
+from pyswarm.manager.core.allocator.addresses import AddressTable
+from pyswarm.manager.core.scheduler.anti_affinity import AntiAffinityIndex
+from pyswarm.manager.core.scheduler.filters import lowest_severity
+from pyswarm.manager.core.scheduler.generic_resources import GenericResourcePool
+from pyswarm.manager.core.scheduler.node_index import NodeIndex
+from pyswarm.manager.core.scheduler.node_info import (
+    FAILURES_MAX,
+    NodeInfo,
+    anti_affinities_of,
+    capacity_of,
+    holds_resources,
+)
+from pyswarm.manager.core.scheduler.penalties import Penalties
+from pyswarm.manager.core.scheduler.pool import Pool, PreferenceTree
+from pyswarm.manager.core.scheduler.service_selector import ServiceSelector
+from pyswarm.manager.core.scheduler.writers import WriterTable
+from pyswarm.manager.core.tasks.conditions import blocking_types
+from pyswarm.manager.core.tasks.network_support import network_requirement
+from pyswarm.manager.core.tasks.node_support import cluster_image_ids, engine_requirements
+from pyswarm.manager.store.kinds import YES
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.conditions import Severity
+from pyswarm.proto.model.objects import Network, Node, Revision, Task
+from pyswarm.proto.model.resources import GenericResource
+from pyswarm.proto.model.spec import mounts_of, reservations_of
+
+_ACTIVE_TOTAL = attrgetter("active_total")
+
+POOL_CACHE_SIZE = 32
+"""How many pools are cached across task changes. Each must be updated whenever a node's load drops."""
+
+
+class Booking(Struct, frozen=True, gc=False):
+    node_id: str
+    revision: Revision
+    units: tuple[GenericResource, ...]
+
+
+BinpackEntry = tuple[float, int, str]
+"""(negated fullness, negated task count, node id), so that the fullest node sorts first."""
+
+
+class NodeTable:
+    """Every node's `NodeInfo`, where each service runs, and which addresses tasks get next."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.infos: dict[str, NodeInfo] = {}
+        self.nodes_of_service: dict[str, set[str] | frozenset[str]] = {}
+        """The nodes that hold tasks of each service. For that service, all other nodes differ only in load.
+
+        Services on a single node share its `NodeInfo.own_id_set`, because a set for each would take 216 bytes.
+        """
+        self.failing: dict[str, set[str]] = {}
+        """The nodes where tasks of a revision have failed, by revision id."""
+        self.penalties = Penalties()
+        self.impaired: set[str] = set()
+        """Ids of the nodes with a condition that keeps tasks away."""
+        self._tolerated: dict[object, Severity] = {}
+        self.anti_affinities = AntiAffinityIndex()
+        self.selector = ServiceSelector()
+        self.addresses = AddressTable()
+        self.writers = WriterTable()
+        self.encrypted = set(snapshot.ids_by(Network, "encrypted", YES))
+        """Ids of the encrypted networks."""
+        self._engine_nodes: set[str] = set()
+        self._cluster_images: set[str] = set()
+        """Kept up to date only while there are Engine nodes."""
+        self.booked_node_ids: list[str] = []
+        """Ids of the nodes on which tasks were booked since this was last cleared (refusals.py)."""
+        self._index: NodeIndex | None = None
+        self._booked: dict[str, Booking] = {}
+        """Bookings that the store has not confirmed yet, by task id."""
+        self._pools: dict[object, Pool] = {}
+        self._branches: dict[object, PreferenceTree] = {}
+        self._packed: dict[object, list[BinpackEntry]] = {}
+        self._packed_filters: dict[object, Callable[[NodeInfo], bool]] = {}
+        """The predicate that selects the nodes of each heap in `_packed`."""
+        self.penalties.replay(snapshot, [task for node in snapshot.nodes() for task in self._read_node(node, snapshot)])
+        self.read_cluster_images(snapshot)
+
+    @property
+    def index(self) -> NodeIndex:
+        """The index of nodes by the attributes that constraints test."""
+        if self._index is None:
+            self._index = NodeIndex(info.node for info in self.infos.values())
+        return self._index
+
+    def requirements_of(self, revision: Revision) -> Hashable:
+        """Return what a revision's networks, privileges and features require of a node: part of every pool's key."""
+        template = revision.task_template
+        networks = template.networks and network_requirement(template.networks, self.encrypted)
+        features = required_features(revision)
+        if self._engine_nodes:
+            features += engine_requirements(revision, self._cluster_images)
+        return networks, task_privileges(template), features
+
+    def read_cluster_images(self, snapshot: Snapshot) -> None:
+        """Call this before placing tasks: the table gets no events about images."""
+        if self._engine_nodes:
+            self._cluster_images.clear()
+            self._cluster_images.update(cluster_image_ids(snapshot))
+
+    def tolerated(self, revision: Revision) -> Severity:
+        """Return the severity of node conditions that a revision's tasks must tolerate."""
+        placement = revision.task_template.placement
+        key = (placement.constraints, placement.platforms, self.requirements_of(revision))
+        severity = self._tolerated.get(key)
+        if severity is None:
+            node_ids = self.index.candidates(placement.constraints) if placement.constraints else None
+            infos = self.infos.values() if node_ids is None else map(self.infos.__getitem__, node_ids)
+            severity = self._tolerated[key] = lowest_severity(infos, revision)
+        return severity
+
+    # -- store events
+
+    def other_changed(self, event: Event) -> None:
+        """Apply a change of a network, a service or an attachment."""
+        self.addresses.other_changed(event)
+        self.writers.service_changed(event)
+        if isinstance(network := event.object, Network):
+            if event.action == "delete" or not network.spec.is_encrypted:
+                self.encrypted.discard(network.id)
+            else:
+                self.encrypted.add(network.id)
+
+    def node_changed(self, node: Node, snapshot: Snapshot) -> None:
+        """Apply a new or changed node; `snapshot` is the state after the change."""
+        self._forget_node(node.id)
+        self._read_node(node, snapshot)
+        self.writers.wake_all()
+        for booking in self._booked.values():
+            if booking.node_id == node.id:
+                self._take(self.infos[node.id], booking.revision, booking.units)
+        self._forget_pools()
+
+    def node_removed(self, node_id: str) -> None:
+        self._forget_node(node_id)
+        self.penalties.forget_node(node_id)
+        self._booked = {task_id: booking for task_id, booking in self._booked.items() if booking.node_id != node_id}
+        self._forget_pools()
+
+    def task_changed(self, old: Task | None, new: Task | None, snapshot: Snapshot) -> None:
+        """Apply a change of a task. `old` is None for a creation, `new` for a deletion."""
+        if new is not None and self.confirm(new):
+            return
+        self.addresses.task_changed(old, new)
+        if self.writers and (task := new or old) is not None:
+            self.writers.task_changed(task, is_deleted=new is None)
+        if self.penalties.revisions and old is not None:
+            if new is None:
+                self.penalties.record_deletion(old, snapshot)
+            elif new.status.running_at and not old.status.running_at:
+                self.penalties.record_start(new)
+        before = old if old is not None and holds_resources(old) else None
+        after = new if new is not None and holds_resources(new) else None
+        if before is not None and after is not None and _accounting_key(before) == _accounting_key(after):
+            return
+        if len(self._pools) + len(self._branches) > POOL_CACHE_SIZE:
+            self._pools.clear()
+            self._branches.clear()
+        self._forget_packed()
+        if after is not None and (booking := self._booked.pop(after.id, None)) is not None:
+            self._release(booking.node_id, booking.revision, booking.units)
+        if before is not None:
+            self._unbook(before, snapshot)
+        if after is not None:
+            self._book(after, snapshot)
+        if new is not None and new.state.is_failure and (old is None or not old.state.is_failure):
+            self._record_failure(new)
+            self.penalties.record_failure(new, snapshot)
+
+    def confirm(self, task: Task) -> bool:
+        """Confirm a task's booking if the stored task matches it, and return whether it did. Counts do not change."""
+        booking = self._booked.get(task.id)
+        if booking is None or booking.node_id != task.node_id or not (holds_resources(task) and task.is_wanted):
+            return False
+        del self._booked[task.id]
+        if task.addresses:
+            self.addresses.task_changed(None, task)
+        return True
+
+    # -- the scheduler's decisions
+
+    def book(self, task: Task, info: NodeInfo, revision: Revision) -> None:
+        """Count a task on a node before that is written to the store."""
+        units: tuple[GenericResource, ...] = ()
+        if info.generic is not None and (requested := reservations_of(revision.task_template).generic):
+            units = info.generic.choose(requested)
+        self._booked[task.id] = Booking(info.node.id, revision, units)
+        self._take(info, revision, units)
+        self.booked_node_ids.append(info.node.id)
+        if mounts_of(revision.task_template):
+            self.writers.book(task, info.node.id, revision)
+        if self._packed:
+            self._push_packed(info)
+
+    @property
+    def booked(self) -> Collection[str]:
+        """The ids of the tasks that were placed and that the store has not confirmed yet."""
+        return self._booked
+
+    def generic_for(self, task: Task) -> tuple[GenericResource, ...]:
+        """Return which generic resources a booked task gets."""
+        return self._booked[task.id].units
+
+    def roll_back(self, tasks: Iterable[Task]) -> None:
+        """Roll back the bookings of tasks whose placement was not written."""
+        for task in tasks:
+            self.addresses.release_unwritten(task)
+            booking = self._booked.pop(task.id, None)
+            if booking is not None:
+                self.writers.release(task.id)
+                self._forget_packed()
+                self._release(booking.node_id, booking.revision, booking.units)
+
+    def take_off_node(self, task: Task, revision: Revision) -> None:
+        """Temporarily remove a stored task from its node, for a what-if check; `put_back` undoes it."""
+        self._release(task.node_id, revision, task.assigned_generic)
+        self._push_packed(self.infos[task.node_id])
+
+    def put_back(self, task: Task, revision: Revision) -> None:
+        info = self.infos[task.node_id]
+        self._take(info, revision, task.assigned_generic)
+        self._push_packed(info)
+
+    def cached_pool(self, key: object) -> Pool | None:
+        """Return the pool that all services with this key share, if `pool` has built it."""
+        return self._pools.get((key, ""))
+
+    def pool(
+        self,
+        key: object,
+        admits: Callable[[NodeInfo], bool],
+        service_id: str = "",
+        *,
+        among: Collection[str] | None = None,
+    ) -> Pool:
+        """Return the nodes that `admits` accepts, ordered by task count; `key` identifies the predicate.
+
+        With `service_id`, nodes are ordered by that service's tasks first. `among` limits the nodes that are checked.
+        The pool is cached until a node changes; task changes do not invalidate it.
+        """
+        pool = self._pools.get((key, service_id))
+        if pool is None:
+            count = partial(_service_load, service_id) if service_id else _ACTIVE_TOTAL
+            infos = self.infos if among is None else {id: self.infos[id] for id in among}
+            pool = Pool(self.infos, [id for id, info in infos.items() if admits(info)], count)
+            self._pools[key, service_id] = pool
+        return pool
+
+    def branches(
+        self, key: object, admits: Callable[[NodeInfo], bool], branch_of: Callable[[NodeInfo], tuple[str, ...]]
+    ) -> PreferenceTree:
+        """Return the nodes that `admits` accepts, in one pool per label branch. Cached like `pool`."""
+        cached = self._branches.get(key)
+        if cached is None:
+            branches: defaultdict[tuple[str, ...], list[str]] = defaultdict(list)
+            for id, info in self.infos.items():
+                if admits(info):
+                    branches[branch_of(info)].append(id)
+            cached = self._branches[key] = PreferenceTree(self.infos, branches, _ACTIVE_TOTAL)
+        return cached
+
+    def packed(self, key: object, admits: Callable[[NodeInfo], bool]) -> list[BinpackEntry]:
+        """Return a heap of the nodes that `admits` accepts, fullest first. Cached while only bookings change.
+
+        A booking pushes a new entry for its node; stale entries are ignored (`is_current`).
+        """
+        heap = self._packed.get(key)
+        if heap is None:
+            heap = [_packed(info) for info in self.infos.values() if admits(info)]
+            heapq.heapify(heap)
+            self._packed[key] = heap
+            self._packed_filters[key] = admits
+        return heap
+
+    def is_current(self, entry: BinpackEntry) -> bool:
+        return entry == _packed(self.infos[entry[2]])
+
+    def ranks_by_load_only(self, revision: Revision) -> bool:
+        """Whether nodes differ only in load for a revision, as is usual when its first task is placed."""
+        is_new = revision.service_id not in self.nodes_of_service
+        return is_new and not self.penalties.revisions and (not self.failing or revision.id not in self.failing)
+
+    def distinct_nodes(self, revision: Revision, now: float) -> set[str]:
+        """Return the nodes to rank individually for a revision: those where its service runs or it has failed."""
+        if self.ranks_by_load_only(revision):
+            return set()
+        return {*self.nodes_of_service.get(revision.service_id, ()), *self.failing_nodes(revision.id, now)}
+
+    def failing_nodes(self, revision_id: str, now: float) -> list[str]:
+        """Return the nodes where this version of a service failed too often lately, or that are penalized for it."""
+        failed = self.failing.get(revision_id, ())
+        ids = [id for id in failed if id in self.infos and self.infos[id].is_failing(revision_id, now)]
+        if not self.penalties.revisions:
+            return ids
+        return [
+            id for id in dict.fromkeys((*ids, *self.penalties.penalized_nodes(revision_id, now))) if id in self.infos
+        ]
+
+    # -- internals
+
+    def _read_node(self, node: Node, snapshot: Snapshot) -> list[Task]:
+        """Add a node with its tasks, and return its failed tasks."""
+        capacity = capacity_of(node)
+        units = GenericResourcePool(capacity.generic) if capacity.generic else None
+        self.infos[node.id] = NodeInfo(
+            node, capacity, generic=units, encrypted=self.encrypted, penalties=self.penalties
+        )
+        if node.description.runtime:
+            self._engine_nodes.add(node.id)
+            self.infos[node.id].cluster_images = self._cluster_images
+        if blocking_types(node):
+            self.impaired.add(node.id)
+            self.infos[node.id].tolerated = self.tolerated
+        failures = []
+        for task in snapshot.tasks_of_node(node.id):
+            if holds_resources(task):
+                self._book(task, snapshot)
+            elif task.state.is_failure:
+                self._record_failure(task)
+                failures.append(task)
+        return failures
+
+    def _forget_node(self, node_id: str) -> None:
+        self.impaired.discard(node_id)
+        self._engine_nodes.discard(node_id)
+        info = self.infos.pop(node_id, None)
+        if info is None:
+            return
+        for service_id in info.tasks_of_service:
+            self._remove_node_of(service_id, node_id)
+        for revision_id in info.failed_at:
+            self.failing.get(revision_id, set()).discard(node_id)
+        for affinity in info.anti_affinities:
+            self.anti_affinities.remove(info.node, affinity)
+
+    def _push_packed(self, info: NodeInfo) -> None:
+        """Add an entry for a node to every heap of `packed` that accepts it."""
+        for key, heap in self._packed.items():
+            if self._packed_filters[key](info):
+                heapq.heappush(heap, _packed(info))
+
+    def _forget_pools(self) -> None:
+        self._index = None
+        self._tolerated.clear()
+        self._pools.clear()
+        self._branches.clear()
+        self._forget_packed()
+
+    def _forget_packed(self) -> None:
+        self._packed.clear()
+        self._packed_filters.clear()
+
+    def _book(self, task: Task, snapshot: Snapshot) -> None:
+        revision = snapshot.revision_of(task)
+        # A task outlives its revision only when its node is long gone.
+        info = self.infos.get(task.node_id)
+        if revision is not None and info is not None:
+            self._take(info, revision, task.assigned_generic, is_active=task.is_wanted)
+            if mounts_of(revision.task_template):
+                self.writers.add(task, revision, snapshot)
+
+    def _unbook(self, task: Task, snapshot: Snapshot) -> None:
+        revision = snapshot.revision_of(task)
+        if revision is not None:
+            self._release(task.node_id, revision, task.assigned_generic, is_active=task.is_wanted)
+        elif (info := self.infos.get(task.node_id)) is not None:
+            # The revision was deleted in the same entry, so recount the node's tasks.
+            self.node_changed(info.node, snapshot)
+
+    def _take(
+        self, info: NodeInfo, revision: Revision, units: tuple[GenericResource, ...], *, is_active: bool = True
+    ) -> None:
+        service_id, node_id = revision.service_id, info.node.id
+        info.take(service_id, revision, units, is_active=is_active)
+        nodes = self.nodes_of_service.setdefault(service_id, info.own_id_set)
+        if isinstance(nodes, set):
+            nodes.add(node_id)
+        elif node_id not in nodes:
+            self.nodes_of_service[service_id] = {*nodes, node_id}
+        if revision.task_template.placement.affinities:
+            for affinity in anti_affinities_of(revision):
+                if info.anti_affinities[affinity] == 1:
+                    self.anti_affinities.add(info.node, affinity)
+
+    def _release(
+        self, node_id: str, revision: Revision, units: tuple[GenericResource, ...], *, is_active: bool = True
+    ) -> None:
+        info = self.infos.get(node_id)
+        if info is None:
+            return
+        service_id = revision.service_id
+        info.release(service_id, revision, units, is_active=is_active)
+        for pool in self._pools.values():
+            pool.load_decreased(node_id)
+        for branches in self._branches.values():
+            branches.load_decreased(node_id)
+        if revision.task_template.placement.affinities:
+            for affinity in anti_affinities_of(revision) - info.anti_affinities.keys():
+                self.anti_affinities.remove(info.node, affinity)
+        if service_id not in info.tasks_of_service:
+            self._remove_node_of(service_id, node_id)
+
+    def _remove_node_of(self, service_id: str, node_id: str) -> None:
+        nodes = self.nodes_of_service[service_id]
+        assert node_id in nodes, "a node with tasks of a service is among its nodes"
+        if isinstance(nodes, set) and len(nodes) > 1:
+            nodes.remove(node_id)
+        else:
+            del self.nodes_of_service[service_id]
+
+    def _record_failure(self, task: Task) -> None:
+        info = self.infos.get(task.node_id)
+        if info is not None:
+            failure_times = info.failed_at.setdefault(task.revision_id, [])
+            failure_times.append(task.status.timestamp)
+            failure_times.sort()
+            del failure_times[:-FAILURES_MAX]
+            self.failing.setdefault(task.revision_id, set()).add(task.node_id)
+
+
+def _accounting_key(task: Task) -> tuple[str, bool]:
+    """Return the node on which a task holds resources, and whether the task is meant to keep running."""
+    return task.node_id, task.is_wanted
+
+
+def _service_load(service_id: str, info: NodeInfo) -> int:
+    """Return a node's load for a service: the service's tasks there, with all tasks as the tie-break."""
+    return info.active_of_service(service_id) << 32 | info.active_total
+
+
+def _packed(info: NodeInfo) -> BinpackEntry:
+    return (-info.fullness, -info.active_total, info.node.id)

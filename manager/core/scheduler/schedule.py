@@ -1,0 +1,215 @@
+"""The scheduler's entry point: choose a node for every pending task (pure except for the `NodeTable`).
+
+Tasks of one service revision are placed as a group, by the service's strategy: on the least loaded nodes
+(least_loaded.py), spread over node labels (spread.py), or binpacked (binpack.py). Tasks that have data on a node return
+there or wait for it (volume_placement.py). A rejection is computed once for all tasks with the same requirements
+(refusals.py). A task gets its addresses with its node, and gets no node while one of its networks is full
+(allocator/addresses.py).
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter, affinity_filter_for
+from pyswarm.manager.core.scheduler.binpack import place_packed
+from pyswarm.manager.core.scheduler.cluster_placement import place_on_cluster_volumes
+from pyswarm.manager.core.scheduler.filters import CONDITIONS, condition_type, explain, has_same_reasons, refusal
+from pyswarm.manager.core.scheduler.least_loaded import PlacementResult, place_fast_path, place_least_loaded
+from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.refusals import Refusals
+from pyswarm.manager.core.scheduler.spread import place_spread
+from pyswarm.manager.core.scheduler.volume_placement import place_by_mounts, scheduling_order
+from pyswarm.manager.core.tasks.network_support import addressed_network_ids
+from pyswarm.manager.core.tasks.transitions import Actor, may_change, observe
+from pyswarm.manager.store.changes import Change, Plan, Update
+from pyswarm.manager.store.reasons import storable
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
+from pyswarm.proto.model.reasons import Why
+from pyswarm.proto.model.spec import mounts_of, reservations_of
+from pyswarm.proto.model.states import PlacementStrategy, TaskState
+
+
+def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: NodeTable | None = None) -> Plan:
+    """Assign the `waiting` tasks (PENDING and wanted) to nodes. Those that fit nowhere get the reason in their status.
+
+    Decisions are booked in `table`, which is built from `snapshot` if it is not given. The changes are stamped with
+    `now`, as a writer would.
+    """
+    groups: defaultdict[str, list[Task]] = defaultdict(list)
+    pending = TaskState.PENDING
+    for task in waiting:
+        if task.status.state is pending and task.is_wanted:
+            groups[revision_id(task.service_id, task.spec_version)].append(task)
+    if not groups:
+        return Plan()
+    table = NodeTable(snapshot) if table is None else table
+    table.read_cluster_images(snapshot)
+    refusals = Refusals(table)
+    # All assigned tasks share one status object, to save memory.
+    assigned = TaskStatus(state=TaskState.ASSIGNED, timestamp=now, message="assigned to a node")
+    assert may_change(TaskState.PENDING, TaskState.ASSIGNED, Actor.SCHEDULER), "every task makes this transition"
+    changes: list[Change] = []
+    last_reason: Why | None = None
+    for revision, tasks in _in_scheduling_order(snapshot, groups):
+        if len(tasks) > 1:
+            tasks.sort(key=lambda t: (t.slot, t.node_id, t.id))
+        elif node_id := place_fast_path(tasks[0], revision, table):
+            changes.append(Update(replace(tasks[0], updated_at=now, status=assigned, node_id=node_id)))
+            continue
+        needs_generic = reservations_of(revision.task_template).generic
+        affinity_filter = affinity_filter_for(snapshot, revision, table)
+        networks = addressed_network_ids(references) if (references := revision.task_template.networks) else ()
+        may_be_relocated = mounts_of(revision.task_template) and snapshot.count("volume")
+        place = _place_group_with_addresses if networks else _place_group
+        for task, node_id, reason in place(snapshot, tasks, revision, table, now, refusals, affinity_filter):
+            if node_id:
+                placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
+                if task.status.node_condition or may_be_relocated:
+                    # An update's progress deadline excludes the time that the task waited for its node to recover, or
+                    # for a volume operation. volume_relocation.py reads `start_after` as the time of the placement.
+                    placed = replace(placed, start_after=max(now, task.start_after))
+                if needs_generic:
+                    placed = replace(placed, assigned_generic=table.generic_for(task))
+                if networks:
+                    placed = replace(placed, addresses=table.addresses.allocate(task, networks))
+                changes.append(Update(placed))
+                continue
+            if reason is not last_reason:  # thousands of tasks may share a reason
+                last_reason = reason
+                refused = TaskStatus(pending, now, "waiting for a node", str(reason), reason=storable(snapshot, reason))
+            if not has_same_reasons(task.status, refused):
+                status = replace(refused, node_condition=_awaited_condition(task, revision, table))
+                changes.append(Update(replace(observe(task, status, by=Actor.SCHEDULER), updated_at=now)))
+    return Plan(tuple(changes), why=f"placing {sum(map(len, groups.values()))} tasks")
+
+
+def _in_scheduling_order(snapshot: Snapshot, groups: Mapping[str, list[Task]]) -> Iterator[tuple[Revision, list[Task]]]:
+    """Yield each revision with its tasks, in scheduling order.
+
+    Higher priorities come first, and within a priority, tasks that are bound to a node or have data on one.
+    """
+    by_order: defaultdict[tuple[int, int], list[tuple[Revision, list[Task]]]] = defaultdict(list)
+    for id in sorted(groups):
+        revision, tasks = snapshot.revision(id), groups[id]
+        # If the revision is missing, the service and its tasks are being removed.
+        if revision is not None:
+            template = revision.task_template
+            order = scheduling_order(snapshot, revision, tasks[0]) if mounts_of(template) else not tasks[0].node_id
+            by_order[-template.placement.priority, order].append((revision, tasks))
+    for key in sorted(by_order):
+        yield from by_order[key]
+
+
+def place_one(
+    snapshot: Snapshot,
+    task: Task,
+    revision: Revision,
+    table: NodeTable,
+    *,
+    now: float,
+    own_pool_nodes: int | None = None,
+) -> str:
+    """Return the node that one task would get, "" for none, and book the decision.
+
+    A caller that places many tasks of a service one by one lowers `own_pool_nodes`, so that the service gets its own
+    pool sooner.
+    """
+    affinity_filter = affinity_filter_for(snapshot, revision, table)
+    placed = _place_group(
+        snapshot, [task], revision, table, now, Refusals(table), affinity_filter, own_pool_nodes=own_pool_nodes
+    )
+    ((_, node_id, _),) = placed
+    return node_id
+
+
+def _place_group_with_addresses(
+    snapshot: Snapshot,
+    tasks: Sequence[Task],
+    revision: Revision,
+    table: NodeTable,
+    now: float,
+    refusals: Refusals,
+    affinity_filter: RevisionAffinityFilter | None,
+) -> Iterator[PlacementResult]:
+    """Like `_place_group`, but places only as many tasks as their networks have free addresses for.
+
+    The caller must allocate each placed task's addresses before it takes the next result.
+    """
+    start, available = 0, len(tasks)
+    while start < len(tasks):
+        available, scarcest = table.addresses.available(
+            snapshot, revision.task_template.networks, min(available, len(tasks) - start)
+        )
+        if not available:
+            reason = table.addresses.enqueue(snapshot, scarcest, tasks[start:])
+            yield from [(task, "", reason) for task in tasks[start:]]
+            return
+        # A task that gets no node leaves its addresses for the next task.
+        yield from _place_group(
+            snapshot, tasks[start : start + available], revision, table, now, refusals, affinity_filter
+        )
+        start += available
+
+
+def _place_group(
+    snapshot: Snapshot,
+    tasks: Sequence[Task],
+    revision: Revision,
+    table: NodeTable,
+    now: float,
+    refusals: Refusals,
+    affinity_filter: RevisionAffinityFilter | None,
+    *,
+    own_pool_nodes: int | None = None,
+) -> Iterable[PlacementResult]:
+    """Place the tasks, book each placement in the table, and return the result for each task."""
+    by_mounts: list[PlacementResult] = []
+    if mounts_of(revision.task_template):
+        if has_cluster_mount(revision.task_template):
+            return list(place_on_cluster_volumes(snapshot, tasks, revision, table, affinity_filter))
+        by_mounts = list(place_by_mounts(snapshot, tasks, revision, table, affinity_filter, now))
+        decided = {task.id for task, _, _ in by_mounts}
+        tasks = [task for task in tasks if task.id not in decided]
+        if not tasks:
+            return by_mounts
+    if tasks[0].node_id:
+        return [*by_mounts, *_place_bound_tasks(tasks, revision, table, affinity_filter)]
+    placement = revision.task_template.placement
+    by_strategy: Iterable[PlacementResult]
+    if reason := refusals.cached_reason(revision, affinity_filter):
+        by_strategy = [(task, "", reason) for task in tasks]
+    elif placement.strategy is PlacementStrategy.BINPACK:
+        by_strategy = place_packed(tasks, revision, table, now, refusals, affinity_filter)
+    elif placement.preferences:
+        by_strategy = place_spread(tasks, revision, table, now, refusals, affinity_filter)
+    else:
+        by_strategy = place_least_loaded(tasks, revision, table, now, refusals, affinity_filter, own_pool_nodes)
+    return [*by_mounts, *by_strategy] if by_mounts else by_strategy
+
+
+def _place_bound_tasks(
+    tasks: Sequence[Task], revision: Revision, table: NodeTable, affinity_filter: RevisionAffinityFilter | None
+) -> Iterator[PlacementResult]:
+    for task in tasks:
+        info = table.infos.get(task.node_id)
+        reason = (
+            refusal(info, revision, affinity_filter, is_bound_to_node=True)
+            if info is not None
+            else "its node was removed"
+        )
+        if not reason and info is not None:
+            table.book(task, info, revision)
+            if affinity_filter is not None:
+                affinity_filter.record_placement(info)
+        yield task, "" if reason else task.node_id, explain(Counter({reason: 1})) if reason else ""
+
+
+def _awaited_condition(task: Task, revision: Revision, table: NodeTable) -> str:
+    """Return the type of the condition, if any, that keeps a task off the one node that it is bound to."""
+    info = table.infos.get(task.node_id) if task.node_id in table.impaired else None
+    is_blocked = info is not None and refusal(info, revision, is_bound_to_node=True).startswith(CONDITIONS[0])
+    return condition_type(info, revision) if info is not None and is_blocked else ""

@@ -1,0 +1,135 @@
+"""Decide which tasks must stop, or may not start, while their volumes are moved or restored (pure).
+
+The orchestrators stop the tasks and replace them at once. The scheduler keeps the replacements pending.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.cluster_volumes import cluster_mounts
+from pyswarm.common.specs.volume_options import single_node_volumes
+from pyswarm.manager.core.scheduler.cluster_users import is_created
+from pyswarm.manager.core.scheduler.single_node import groups_of
+from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations, local_volumes, name_on_node
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.store.kinds import YES
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Revision, Task
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeOperation
+
+_VERBS = {OperationKind.MOVE: "moved to", OperationKind.CREATE: "created on", OperationKind.FAILOVER: "failed over to"}
+
+
+class VolumeHold(NamedTuple):
+    """No task may use `volume` on `node_ids`. `activity` completes the sentence "volume NAME ..."."""
+
+    volume: str
+    node_ids: frozenset[str]
+    activity: str
+
+    @property
+    def stop_reason(self) -> StateReason:
+        return ReasonCode.STOPPED_FOR_VOLUME.of(volume=self.volume, activity=self.activity)
+
+    @property
+    def wait_reason(self) -> StateReason:
+        return ReasonCode.VOLUME_OPERATION.of(volume=self.volume, activity=self.activity)
+
+
+def has_operations(snapshot: Snapshot) -> bool:
+    return bool(snapshot.ids_by(VolumeOperation, "running", YES))
+
+
+def stopping_hold(snapshot: Snapshot, task: Task) -> VolumeHold | None:
+    """Return the hold that requires an assigned task to stop, if any."""
+    revision = snapshot.revision_of(task)
+    if revision is None or not (task.is_live or task.is_draining_connections) or task.state < TaskState.ASSIGNED:
+        return None
+    for volume in volumes_on_node(revision, task.slot, snapshot.node(task.node_id)):
+        for operation in snapshot.found_by(VolumeOperation, "volume", volume):
+            if operation.holds_tasks and task.node_id in _nodes_of(operation):
+                return hold_of(snapshot, operation, volume)
+    for volume in cluster_mounts(revision.task_template, revision.service_name, task.slot):
+        if hold := _cluster_hold(snapshot, volume, task.node_id):
+            return hold
+    return None
+
+
+def _cluster_hold(snapshot: Snapshot, name: str, node_id: str) -> VolumeHold | None:
+    volume = find_cluster_volume(snapshot, name)
+    if volume is None or volume.cluster is None:
+        return None
+    if volume.node_id != node_id:
+        return VolumeHold(name, frozenset([node_id]), f"is now on node {volume.node_name}")
+    is_drained = volume.cluster.options.get("availability") == "drain"
+    return VolumeHold(name, frozenset([node_id]), "has the availability drain") if is_drained else None
+
+
+def start_holds(
+    snapshot: Snapshot, revision: Revision, slot: int, locations: VolumeLocations | None = None
+) -> list[VolumeHold]:
+    """Return the holds that keep a new task of a slot off some nodes."""
+    if not snapshot.count("volume") and not has_operations(snapshot):
+        return []
+    volumes = local_volumes(revision.task_template, revision.service_name, slot)
+    if (single_node := single_node_volumes(revision.task_template)) and has_operations(snapshot):
+        locations = locations or VolumeLocations(snapshot)
+        if not any(map(locations.of, single_node)):
+            # The task would create its volumes on the node that the rest of its group is leaving.
+            volumes |= dict.fromkeys(groups_of(locations).of(single_node[0]).data(), False)
+    return [hold for volume in volumes for hold in _holds_on(snapshot, volume)]
+
+
+def converted_volume_wait(snapshot: Snapshot, revision: Revision, slot: int) -> str:
+    """Return why a task may not start on the outdated directory of a converted volume, as after a rollback."""
+    for name in local_volumes(revision.task_template, revision.service_name, slot) if snapshot.count("volume") else ():
+        if (volume := find_cluster_volume(snapshot, name)) is not None and is_created(volume):
+            return f"volume {name} is a cluster volume now; update the service to mount it with the driver `cluster`"
+    return ""
+
+
+def volumes_on_node(revision: Revision, slot: int, node: Node | None) -> list[str]:
+    """Return the names that a slot's node-local and cluster volumes have on a node."""
+    local = local_volumes(revision.task_template, revision.service_name, slot)
+    cluster = cluster_mounts(revision.task_template, revision.service_name, slot)
+    return [*(name_on_node(name, node) for name in local), *cluster]
+
+
+def _holds_on(snapshot: Snapshot, volume: str) -> Iterator[VolumeHold]:
+    if ".Node." in volume:
+        for operation in snapshot.found_by(VolumeOperation, "running", YES):
+            name = name_on_node(volume, snapshot.node(operation.destination_node_id))
+            if operation.holds_tasks and any(affected.name == name for affected in operation.volumes):
+                yield hold_of(snapshot, operation, name)
+    for operation in snapshot.found_by(VolumeOperation, "volume", volume):
+        # A restore to another node, or under a new name, has no data there yet: a task would get an empty volume.
+        is_restoring_elsewhere = (
+            operation.kind is OperationKind.RESTORE and operation.source_node_id != operation.destination_node_id
+        )
+        if operation.holds_tasks:
+            yield hold_of(snapshot, operation, volume)
+        elif is_restoring_elsewhere:
+            yield hold_of(snapshot, operation, volume)._replace(node_ids=frozenset([operation.destination_node_id]))
+    for record in snapshot.found_by(ManagedVolume, "volume", volume):
+        for copy in record.copies:
+            # The outdated data still has the volume's name on that node. A lost node gets no tasks anyway.
+            if copy.state is CopyState.RETIRING and copy.node_id != record.node_id:
+                node = snapshot.node(copy.node_id)
+                if node is not None and not is_lost(node):
+                    activity = f"is being taken out of use on node {node_name(node)} (copy {copy.id})"
+                    yield VolumeHold(volume, frozenset([node.id]), activity)
+
+
+def hold_of(snapshot: Snapshot, operation: VolumeOperation, volume: str) -> VolumeHold:
+    node = snapshot.node(operation.destination_node_id)
+    name = operation.destination_node_id if node is None else node_name(node)
+    verb = _VERBS.get(operation.kind, "restored on")
+    return VolumeHold(volume, _nodes_of(operation), f"is being {verb} node {name} (operation {operation.id})")
+
+
+def _nodes_of(operation: VolumeOperation) -> frozenset[str]:
+    return frozenset(filter(None, (operation.source_node_id, operation.destination_node_id)))

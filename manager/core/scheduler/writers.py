@@ -1,0 +1,307 @@
+"""Which tasks write which volumes and host paths, and which tasks wait for them (mutable; part of the `NodeTable`).
+
+A task is a writer from when it is booked on a node until that node reports its end. If the node is lost, it is unknown
+whether the task still writes: a task that needs the same shared storage exclusively then waits until the node is back
+or removed. The rule itself is in `common/rules/mount_claims.py`.
+"""
+
+from collections.abc import Container, Iterable, Iterator
+from itertools import chain, filterfalse
+
+from pyswarm.common.rules.mount_claims import (
+    EXCLUSIVE_MOUNTS,
+    Claim,
+    Scope,
+    Writer,
+    blocking_claim,
+    claims_of,
+    slot_values,
+)
+from pyswarm.common.specs.volume_options import is_cluster_mount, single_node_volumes
+from pyswarm.manager.core.scheduler.node_info import NodeInfo
+from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations, local_volumes
+from pyswarm.manager.core.tasks.conditions import cannot_have_started
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.objects import Revision, Service, Task
+from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.spec import mounts_of
+from pyswarm.proto.model.states import TaskState
+
+AGENT_TOO_OLD = "agent too old for exclusive mounts"
+
+_TASK_PLACEHOLDERS = (".Task.ID", ".Task.Name")
+
+_GROUPS_KEY = "single-node groups"
+"""Tasks with single-node volumes wait under this key, because their node depends on the specs of other services."""
+
+
+class _Index:
+    """Sets of task ids by key, in insertion order. Empty sets are dropped."""
+
+    def __init__(self) -> None:
+        self._ids: dict[object, dict[str, None]] = {}
+
+    def get(self, key: object) -> Iterable[str]:
+        return self._ids.get(key, ())
+
+    def add(self, key: object, task_id: str) -> None:
+        self._ids.setdefault(key, {})[task_id] = None
+
+    def discard(self, key: object, task_id: str) -> None:
+        ids = self._ids.get(key)
+        if ids is not None:
+            ids.pop(task_id, None)
+            if not ids:
+                del self._ids[key]
+
+
+class WriterTable:
+    def __init__(self) -> None:
+        self._writers: dict[str, Writer] = {}
+        self._service_ids: dict[str, str] = {}
+        self._index = _Index()
+        """Writers by the keys of `_index_keys`, and waiting tasks by ("waits", storage key)."""
+        self._waiting: dict[str, tuple[str, ...]] = {}
+        self._woken: dict[str, None] = {}
+        self._locations: VolumeLocations | None = None
+        self._unwritten: dict[str, tuple[Task, str, Revision]] = {}
+        """The booked tasks with single-node volumes that a snapshot may not show yet, with their nodes."""
+
+    def __bool__(self) -> bool:
+        return bool(self._writers or self._waiting)
+
+    # -- updates from the store and the scheduler
+
+    def book(self, task: Task, node_id: str, revision: Revision) -> None:
+        """Count a task that the scheduler has just placed."""
+        self._stop_waiting(task.id)
+        self._put(_as_writer(task, revision)._replace(node_id=node_id), task.service_id)
+        if single_node_volumes(revision.task_template):
+            self._unwritten[task.id] = task, node_id, revision
+        if self._locations is not None:
+            for volume in self._locations.add(task, node_id, revision):
+                self._wake(_location_key(volume))
+
+    def add(self, task: Task, revision: Revision, snapshot: Snapshot) -> None:
+        """Count a task that the store has on a node."""
+        writer = _as_writer(task, revision)
+        if snapshot.service(task.service_id) is None:
+            writer = writer._replace(is_stopping=True, is_removed=True)
+        self._put(writer, task.service_id)
+
+    def task_changed(self, task: Task, *, is_deleted: bool) -> None:
+        if task.id in self._waiting and (is_deleted or not task.is_wanted):
+            self._stop_waiting(task.id)
+            self._wake(_slot_key(task))
+        writer = self._writers.get(task.id)
+        if writer is None:
+            return
+        # A task that crashed keeps its claims until the orchestrator replaces it, so that no waiting task of another
+        # service takes the volume in between.
+        awaits_restart = task.desired_state <= TaskState.RUNNING and task.state is not TaskState.ORPHANED
+        if is_deleted or (task.state.is_terminal and not awaits_restart):
+            self.release(task.id)
+        elif task.desired_state >= TaskState.REMOVE:
+            self._put(writer._replace(is_stopping=True, is_removed=True), task.service_id)
+
+    def service_changed(self, event: Event) -> None:
+        """The tasks of a removed service count as stopping at once; the reaper marks them only later."""
+        if self._index.get(("waits", _GROUPS_KEY)) and _changes_group(event):
+            self._wake(_GROUPS_KEY)
+        if isinstance(event.object, Service) and event.action == "delete":
+            for task_id in list(self._index.get(("service", event.object.id))):
+                self._put(self._writers[task_id]._replace(is_stopping=True, is_removed=True), event.object.id)
+
+    def release(self, task_id: str) -> None:
+        if self._unwritten.pop(task_id, None) is not None:
+            self._locations = None  # it may have counted a booking that was rolled back
+        writer = self._remove(task_id)
+        for claim in writer.claims if writer is not None else ():
+            self._wake(claim.key)
+
+    # -- queries by the scheduler
+
+    def locations(self, snapshot: Snapshot) -> VolumeLocations:
+        """Return where volumes have data, including the tasks that were booked since this snapshot was first used."""
+        if self._locations is None or self._locations.snapshot is not snapshot:
+            self._locations = VolumeLocations(snapshot)
+            for task_id, booking in list(self._unwritten.items()):
+                if (stored := snapshot.task(task_id)) is not None and stored.state is TaskState.PENDING:
+                    self._locations.add(*booking)
+                else:
+                    del self._unwritten[task_id]
+        return self._locations
+
+    def blocker(
+        self, snapshot: Snapshot, task: Task, revision: Revision, shared_keys: Container[str]
+    ) -> tuple[Writer, Claim] | None:
+        """Return a writer that must stop before the task may be placed on any node, and the blocked claim.
+
+        `shared_keys` is the storage that the service's replicas write concurrently anyway: one stopping task of another
+        slot must not hold all of them back.
+        """
+        waiter = _as_writer(task, revision)
+        predecessors = [self._writers[id] for id in self._index.get(("slot", waiter.slot_key))]
+        # The user asked for start-first, or the orchestrator holds the task back while its image is pulled.
+        may_overlap = task.desired_state is TaskState.READY or any(not old.is_stopping for old in predecessors)
+        for holder in chain(predecessors, map(self._writers.__getitem__, self._candidates(waiter, shared_keys))):
+            is_node_lost = _cannot_report(snapshot, holder)
+            reachable = tuple(own for own in waiter.claims if _may_share(own, waiter, holder, is_node_lost))
+            claim = blocking_claim(waiter._replace(claims=reachable), holder)
+            if claim is not None and (claim.is_exclusive or not (may_overlap or is_node_lost)):
+                return holder, claim
+        return None
+
+    def filter_for(self, revision: Revision) -> "ExclusiveFilter | None":
+        """Return the filter for tasks of a revision, or None if no exclusive mount concerns them."""
+        values = slot_values(revision.service_name) | {".Service.ID": revision.service_id}
+        # cluster_placement.py looks for the other users of a cluster volume, on its one node.
+        claims = claims_of(filterfalse(is_cluster_mount, mounts_of(revision.task_template)), values)
+        if any(claim.is_exclusive or self._index.get(("exclusive", claim.key)) for claim in claims):
+            return ExclusiveFilter(self, claims)
+        return None
+
+    def competing_writers(self, claim: Claim, node_id: str) -> Iterator[Writer]:
+        """Yield the tasks that write the storage that this claim would give a task on this node access to."""
+        if claim.scope is Scope.CLUSTER:
+            ids = self._index.get(("all" if claim.is_exclusive else "exclusive", claim.key))
+        else:
+            ids = self._index.get(("node", claim.key, node_id))
+        return map(self._writers.__getitem__, ids)
+
+    # -- tasks that wait
+
+    def wait(self, task: Task, revision: Revision) -> None:
+        """Register a task to be woken when a writer of its storage ends, or one of its volumes changes nodes."""
+        self._stop_waiting(task.id)
+        volumes = local_volumes(revision.task_template, revision.service_name, task.slot)
+        claims = _as_writer(task, revision).claims
+        keys = (*(claim.key for claim in claims), *map(_location_key, volumes), _slot_key(task))
+        if single_node_volumes(revision.task_template):
+            keys = (*keys, _GROUPS_KEY)
+        self._waiting[task.id] = keys
+        for key in keys:
+            self._index.add(("waits", key), task.id)
+
+    def is_waiting(self, task_id: str) -> bool:
+        return task_id in self._waiting
+
+    def wake_all(self) -> None:
+        self._woken.update(dict.fromkeys(self._waiting))
+
+    @property
+    def has_woken(self) -> bool:
+        return bool(self._woken)
+
+    def take_woken(self) -> dict[str, None]:
+        """Return the ids of the waiting tasks to schedule again."""
+        woken, self._woken = self._woken, {}
+        return woken
+
+    def _wake(self, key: str) -> None:
+        self._woken.update(dict.fromkeys(self._index.get(("waits", key))))
+
+    def _stop_waiting(self, task_id: str) -> None:
+        self._woken.pop(task_id, None)
+        for key in self._waiting.pop(task_id, ()):
+            self._index.discard(("waits", key), task_id)
+
+    def _candidates(self, waiter: Writer, shared_keys: Container[str]) -> Iterator[str]:
+        """Yield the writers of other slots that may block a task whichever node it gets."""
+        for claim in waiter.claims:
+            if claim.scope is Scope.CLUSTER:
+                yield from self._index.get(("all" if claim.is_exclusive else "exclusive", claim.key))
+            if waiter.node_id:
+                yield from self._index.get(("node", claim.key, waiter.node_id))
+            elif claim.key not in shared_keys:
+                yield from self._index.get(("removed", claim.key))
+
+    def _put(self, writer: Writer, service_id: str) -> None:
+        self._remove(writer.id)
+        if writer.claims:
+            self._writers[writer.id], self._service_ids[writer.id] = writer, service_id
+            for key in _index_keys(writer, service_id):
+                self._index.add(key, writer.id)
+
+    def _remove(self, task_id: str) -> Writer | None:
+        writer = self._writers.pop(task_id, None)
+        if writer is not None:
+            for key in _index_keys(writer, self._service_ids.pop(task_id)):
+                self._index.discard(key, task_id)
+        return writer
+
+
+class ExclusiveFilter:
+    """Keeps a revision's tasks off nodes where an exclusive mount would have two writers, or is unsupported."""
+
+    def __init__(self, table: WriterTable, claims: tuple[Claim, ...]) -> None:
+        self._table = table
+        self._claims = claims
+
+    def refusal(self, info: NodeInfo) -> str:
+        node = info.node
+        if EXCLUSIVE_MOUNTS not in node.description.features and any(claim.is_exclusive for claim in self._claims):
+            return AGENT_TOO_OLD
+        for claim in self._claims:
+            for holder in self._table.competing_writers(claim, node.id):
+                blocked = blocking_claim(Writer("", "", 0, (claim,)), holder)
+                if blocked is not None and blocked.is_exclusive:
+                    return str(ReasonCode.EXCLUSIVE_MOUNT.of(storage=blocked.label, owner=holder.service))
+        return ""
+
+
+def exclusive_mount_remedy(refusal: str, node_name: str) -> str:
+    """Return the remedy for a refusal by `ExclusiveFilter`."""
+    if refusal == AGENT_TOO_OLD:
+        return f"Upgrade node {node_name}: it takes tasks with exclusive mounts once its pyswarmd has been restarted."
+    return f"Only one task at a time may write there ({refusal}). Stop the other task, or mount it read-only."
+
+
+def _as_writer(task: Task, revision: Revision) -> Writer:
+    # Node placeholders stay unexpanded, because such keys are only compared within one node.
+    values = slot_values(revision.service_name, task.slot) | {".Service.ID": task.service_id}
+    claims = claims_of(mounts_of(revision.task_template), values | dict.fromkeys(_TASK_PLACEHOLDERS, task.id))
+    is_removed = task.desired_state >= TaskState.REMOVE
+    return Writer(task.id, revision.service_name, task.slot, claims, task.node_id, not task.is_wanted, is_removed)
+
+
+def _changes_group(event: Event) -> bool:
+    """Whether an event creates, updates or removes a service with single-node volumes."""
+    specs = [service.spec for service in (event.old, event.object) if isinstance(service, Service)]
+    is_unchanged = event.action == "update" and len(specs) == 2 and specs[0] == specs[1]
+    return not is_unchanged and any(single_node_volumes(spec.task_template) for spec in specs)
+
+
+def _cannot_report(snapshot: Snapshot, holder: Writer) -> bool:
+    """Whether the holder may never be reported as stopped: its node is lost, or too broken to have started it."""
+    node, task = snapshot.node(holder.node_id), snapshot.task(holder.id)
+    return is_lost(node) or (task is not None and cannot_have_started(task, node))
+
+
+def _may_share(claim: Claim, waiter: Writer, holder: Writer, is_node_lost: bool) -> bool:
+    """Whether the waiting task may reach the holder's data through this claim."""
+    if claim.scope is Scope.CLUSTER or (claim.scope is Scope.HOST_PATH and waiter.slot_key == holder.slot_key):
+        return True
+    return not is_node_lost and waiter.node_id in ("", holder.node_id)
+
+
+def _index_keys(writer: Writer, service_id: str) -> Iterator[object]:
+    yield "service", service_id
+    yield "slot", writer.slot_key
+    for claim in writer.claims:
+        yield "all", claim.key
+        yield "node", claim.key, writer.node_id
+        if claim.is_exclusive:
+            yield "exclusive", claim.key
+        if writer.is_removed:
+            yield "removed", claim.key
+
+
+def _slot_key(task: Task) -> str:
+    return f"slot {task.service_id} {task.slot or task.node_id}"
+
+
+def _location_key(volume: str) -> str:
+    return f"location {volume}"

@@ -1,0 +1,134 @@
+"""The plain text of notifications (pure). delivery.py escapes it for each service."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.values.human import utc_time
+from pyswarm.manager.features.alerts.delivery_jobs import Message
+from pyswarm.manager.features.alerts.outbox import Notice, NoticeKind
+from pyswarm.manager.store.snapshot import Snapshot
+
+BODY_CHARACTERS_MAX: Final = 1700
+"""Discord, the strictest of the common services, accepts 2,000 with the title and the escapes."""
+
+_SUMMARY_CHARACTERS_MAX: Final = 600
+_EXAMPLE_CHARACTERS_MAX: Final = 160
+_EXAMPLES_MAX: Final = 3
+_HEADLINE_CHARACTERS_MAX: Final = 80
+
+_COUNT_LABELS: Final = {
+    NoticeKind.FIRING: "firing",
+    NoticeKind.REMINDER: "still firing",
+    NoticeKind.RESOLVED: "resolved",
+    NoticeKind.MISSED: "fired and resolved",
+}
+
+
+def compose(snapshot: Snapshot, notices: Sequence[Notice]) -> Message:
+    """Return one message for all `notices`. Those that do not fit are only counted."""
+    ordered = _by_importance(notices)
+    footer = f"Cluster {_cluster_description(snapshot)}"
+    paragraphs: list[str] = []
+    characters_left = BODY_CHARACTERS_MAX - len(footer) - 60  # for "And N more"
+    for notice in ordered:
+        paragraph = _paragraph(notice)
+        if paragraphs and len(paragraph) + 2 > characters_left:
+            break
+        paragraphs.append(paragraph[:characters_left])
+        characters_left -= len(paragraph) + 2
+    if rest := ordered[len(paragraphs) :]:
+        paragraphs.append(f"And {sum(map(_alert_count, rest))} more.\nNext: pyswarm alerts")
+    title = f"[pyswarm {_cluster_name(snapshot)}] {_headline(ordered)}"
+    body = "\n\n".join([*paragraphs, footer])
+    if not any(notice.alerts for notice in notices):
+        return Message(title, body, "resolved")
+    return Message(title, body, "critical" if any(n.alerts and n.incident.is_critical for n in notices) else "warning")
+
+
+def _by_importance(notices: Sequence[Notice]) -> list[Notice]:
+    """Sort the rules' first notices before any second one, so that one rule cannot fill the message."""
+    counts: Counter[tuple[NoticeKind, str]] = Counter()
+    ranks = {}
+    for notice in notices:
+        group = (notice.kind, notice.incident.rule)
+        ranks[notice.incident.id] = (counts[group], notice.kind.value, not notice.incident.is_critical)
+        counts[group] += 1
+    return sorted(notices, key=lambda notice: ranks[notice.incident.id])
+
+
+def _headline(notices: Sequence[Notice]) -> str:
+    """Name the most severe notice, one that fires before one that has ended, and count the others."""
+    first = min(notices, key=lambda n: (not n.alerts, not n.incident.is_critical, bool(n.incident.alert_count)))
+    summary = _summary(first).partition(". ")[0].removesuffix(".")
+    headline = f"{_label(first)}: {_shorten(summary, _HEADLINE_CHARACTERS_MAX)}"
+    others = [notice for notice in notices if notice is not first]
+    counts = {label: sum(_alert_count(n) for n in others if n.kind is kind) for kind, label in _COUNT_LABELS.items()}
+    rest = ", ".join(f"{count} more {label}" for label, count in counts.items() if count)
+    return f"{headline} (and {rest})" if rest else headline
+
+
+def _paragraph(notice: Notice) -> str:
+    incident = notice.incident
+    lines = [f"{_label(notice)}: {_shorten(_summary(notice), _SUMMARY_CHARACTERS_MAX)}"]
+    command, effect_commands = incident.command, []
+    if not notice.alerts:
+        lines.append(f"{incident.rule}, from {_time(incident.since)} to {_time(incident.ended_at)}")
+    else:
+        lines.append(f"{incident.rule}, since {_time(incident.since)}")
+        if incident.alert_count:
+            lines += _examples("These are:", [firing.alert.summary for firing in notice.alerts])
+        else:
+            command = notice.alerts[0].alert.command
+            effects = sorted(notice.alerts[0].effects, key=lambda effect: (effect.severity != "critical", effect.key))
+            lines += _examples("As a result:", [effect.summary for effect in effects])
+            effect_commands = [effect.command for effect in effects if effect.severity == "critical"]
+    if notice.kind is not NoticeKind.RESOLVED:
+        lines.append(f"Next: {command}")
+    if effect_commands:  # `why NODE` does not say how to fail a volume over
+        lines.append(f"Then: {effect_commands[0]}")
+    return "\n".join(lines)
+
+
+def _label(notice: Notice) -> str:
+    severity = "CRITICAL" if notice.incident.is_critical else "WARNING"
+    return severity if notice.kind is NoticeKind.FIRING else _COUNT_LABELS[notice.kind].upper()
+
+
+def _summary(notice: Notice) -> str:
+    """Prefer the alert's current text: the stored one is not updated when a figure changes."""
+    if notice.alerts and not notice.incident.alert_count:
+        return notice.alerts[0].alert.summary
+    summary = notice.incident.summary
+    return summary.partition(" Cause: ")[0] if notice.kind is NoticeKind.RESOLVED else summary
+
+
+def _alert_count(notice: Notice) -> int:
+    return len(notice.alerts) or notice.incident.alert_count or 1
+
+
+def _examples(heading: str, summaries: Sequence[str]) -> list[str]:
+    lines = [f"- {_shorten(summary, _EXAMPLE_CHARACTERS_MAX)}" for summary in summaries[:_EXAMPLES_MAX]]
+    if len(summaries) > _EXAMPLES_MAX:
+        lines.append(f"- and {len(summaries) - _EXAMPLES_MAX} more")
+    return [heading, *lines] if lines else []
+
+
+def _cluster_name(snapshot: Snapshot) -> str:
+    """Clusters have no names, so use the start of the id that `pyswarm info` shows."""
+    return snapshot.cluster.id[:12] if snapshot.cluster is not None else "unknown"
+
+
+def _cluster_description(snapshot: Snapshot) -> str:
+    managers = ", ".join(sorted(escape_line(node_name(node)) for node in snapshot.managers()))
+    return f"{_cluster_name(snapshot)}, managed by {_shorten(managers, _EXAMPLE_CHARACTERS_MAX)}"
+
+
+def _time(timestamp: float) -> str:
+    return utc_time(timestamp, with_seconds=False)
+
+
+def _shorten(text: str, characters_max: int) -> str:
+    return text if len(text) <= characters_max else f"{text[: characters_max - 3]}..."

@@ -1,0 +1,94 @@
+"""The predicates for volumes and backup targets, over the assessments that `volume ls` and the exporter get (pure)."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.alerts.catalogue import Subject, new_alert
+from pyswarm.common.docker_api.cluster_volume_json import UNUSABLE_STATES, ClusterVolumeInfo
+from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.features.alerts.predicates.findings import Findings, Unknown, node_down_key
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.status import cluster_status
+from pyswarm.manager.features.volumes.data_sources import local_data_problem
+from pyswarm.manager.features.volumes.health import backup_health
+from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.alerts import Alert
+from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume
+
+_RULES_BY_PROBLEM: Final = {
+    **dict.fromkeys(UNUSABLE_STATES, "PyswarmVolumeUnavailable"),
+    "standby": "PyswarmVolumeStandbyOverdue",
+    "limit": "PyswarmVolumeAlmostFull",
+    "space": "PyswarmVolumePoolAlmostFull",
+    "snapshot": "PyswarmVolumeSnapshotOverdue",
+    "pool": "PyswarmVolumePoolFailed",
+    "diverged": "PyswarmVolumeDiverged",
+}
+_REPORTED_PROBLEMS: Final = ("standby", "limit", "space", "snapshot", "diverged")
+"""These cannot be ruled out while the volume is unusable, or its nodes have not reported to this leader."""
+
+
+def volume_alerts(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Findings:
+    users = ClusterUsers(snapshot)
+    for volume in (*snapshot.all(ManagedVolume), *(unrecorded_volumes(snapshot) if snapshot.count("home") else ())):
+        yield from _backup_alerts(snapshot, volume, now)
+        if (problem := local_data_problem(snapshot, volume)) is not None:
+            yield _volume_alert("PyswarmVolumeDataLost", volume, cause=problem.message, remedy=problem.remedy)
+        if volume.cluster is not None:
+            info = ClusterVolumeInfo(volume, cluster_status(snapshot, volume, pools, users, now=now))
+            yield from _cluster_volume_alerts(info, pools)
+    for target in snapshot.all(BackupTarget):
+        subject, backup = Subject("target", target.id, target.id), target.cluster_backup
+        paused = new_alert("PyswarmBackupTargetPaused", subject, target=target.id)
+        if target.is_paused:
+            yield replace(paused, remedy=f"`pyswarm volume target resume {target.id}` resumes it.")
+        if backup.error:
+            rule = "PyswarmClusterBackupFailed"
+            alert = new_alert(rule, subject, cause=backup.error, since=backup.attempted_at, target=target.id)
+            yield replace(alert, caused_by=paused.key)
+
+
+def _backup_alerts(snapshot: Snapshot, volume: ManagedVolume, now: float) -> Findings:
+    health = backup_health(snapshot, volume, now=now)
+    if health.state == "failed":
+        alert = _volume_alert("PyswarmVolumeBackupFailed", volume, cause=health.message)
+        yield replace(alert, since=volume.status.attempted_at) if health.message == volume.status.error else alert
+    elif health.state == "overdue":
+        yield _volume_alert("PyswarmVolumeBackupOverdue", volume, cause=health.message)
+    elif health.state == "paused":
+        yield Unknown("PyswarmVolumeBackupFailed", volume.id)
+        yield Unknown("PyswarmVolumeBackupOverdue", volume.id)
+
+
+def _cluster_volume_alerts(info: ClusterVolumeInfo, pools: PoolReports) -> Findings:
+    volume, standby_id = info.volume, info.cluster.standby_node_id
+    alerts: dict[str, Alert] = {}
+    percentage = f"{info.status.used_bytes / info.limit_bytes:.0%}" if info.limit_bytes else ""
+    for problem in info.status.problems:
+        rule, cause = _RULES_BY_PROBLEM[problem.kind], "" if problem.kind == "limit" else problem.message
+        alert = _volume_alert(rule, volume, cause=cause, remedy=problem.remedy, percentage=percentage)
+        if problem.kind == "standby":
+            alert = replace(alert, caused_by=node_down_key(standby_id))
+        alerts.setdefault(rule, alert)
+    if not info.is_available and "PyswarmVolumeUnavailable" not in alerts:
+        failure = alerts["PyswarmVolumePoolFailed"]  # the node cannot open the volume
+        unavailable = _volume_alert("PyswarmVolumeUnavailable", volume, cause=failure.cause, remedy=failure.remedy)
+        alerts |= {unavailable.rule: unavailable, failure.rule: replace(failure, caused_by=unavailable.key)}
+    yield from alerts.values()
+    if not info.is_available or any(id not in pools.by_node for id in filter(None, (volume.node_id, standby_id))):
+        yield from (Unknown(_RULES_BY_PROBLEM[kind], volume.id) for kind in _REPORTED_PROBLEMS)
+
+
+def _volume_alert(rule: str, volume: ManagedVolume, *, cause: str, remedy: str = "", percentage: str = "") -> Alert:
+    alert = new_alert(
+        rule,
+        Subject("volume", volume.id, volume.name),
+        cause=cause,
+        volume=volume.name,
+        node=volume.node_name or volume.node_id,
+        node_id=volume.node_id,
+        percentage=percentage,
+    )
+    return replace(alert, remedy=remedy, caused_by=node_down_key(volume.node_id))

@@ -1,0 +1,93 @@
+"""The BackupTargets service. No response contains a key. restic's client is imported when a target is first used."""
+
+import asyncio
+from typing import Any, Final
+
+from pyswarm.common.clock import Clock
+from pyswarm.manager.api.control.cluster import require_cluster
+from pyswarm.manager.features.backups import targets as decide
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.volumes import BackupTarget
+from pyswarm.proto.v1 import backup_targets_pb2 as pb
+
+CHECK_TIMEOUT_SECONDS: Final = 60.0
+"""Without this timeout, restic would retry an unreachable store for up to 15 minutes."""
+
+
+class BackupTargetsServicer:
+    def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
+        self._store = store
+        self._writer = writer
+        self._consensus = consensus
+        self._clock = clock
+
+    async def CreateBackupTarget(self, request: pb.CreateBackupTargetRequest, context: Any) -> pb.BackupTarget:
+        from pyswarm.common.backup.backup_file import parse_key
+        from pyswarm.common.restic.repository import check_target_url
+
+        parse_key(request.key)
+        check_target_url(request.url)
+        await self._consensus.read_barrier()
+        target = decide.new_target(
+            self._store.view,
+            name=request.name,
+            url=request.url,
+            credentials_secret=request.credentials_secret,
+            key=request.key,
+        )
+        await self._check_location(target, may_initialize=True)
+        # Store the target before the first backup, so that the backup includes it.
+        async with self._writer.serialized():
+            await self._writer.update(lambda snapshot: decide.create_target(snapshot, target))
+        target = await self._back_up(target.id)
+        if error := target.cluster_backup.error:
+            await self._remove(target.id)
+            message, _, remedy = error.partition("\n")
+            raise FailedPrecondition(f"backup target {target.id} was not created: {message}", remedy=remedy)
+        return to_message(target, pb.BackupTarget)
+
+    async def ListBackupTargets(
+        self, request: pb.ListBackupTargetsRequest, context: Any
+    ) -> pb.ListBackupTargetsResponse:
+        await self._consensus.read_barrier()
+        targets = self._store.view.all(BackupTarget)
+        return pb.ListBackupTargetsResponse(targets=[to_message(target, pb.BackupTarget) for target in targets])
+
+    async def RemoveBackupTarget(self, request: pb.BackupTargetName, context: Any) -> pb.RemoveBackupTargetResponse:
+        await self._remove(request.name)
+        return pb.RemoveBackupTargetResponse()
+
+    async def ResumeBackupTarget(self, request: pb.BackupTargetName, context: Any) -> pb.BackupTarget:
+        await self._consensus.read_barrier()
+        await self._check_location(decide.target_named(self._store.view, request.name), may_initialize=False)
+        await self._writer.update(lambda snapshot: decide.resume_target(snapshot, request.name))
+        return to_message(await self._back_up(request.name), pb.BackupTarget)
+
+    async def _check_location(self, target: BackupTarget, *, may_initialize: bool) -> None:
+        from pyswarm.manager.features.backups.cluster_backup_writer import repository_of
+
+        snapshot = self._store.view
+        try:
+            async with asyncio.timeout(CHECK_TIMEOUT_SECONDS):
+                repository = repository_of(snapshot, target)
+                await repository.check_owner(require_cluster(snapshot).id, may_initialize=may_initialize)
+        except TimeoutError as error:
+            raise FailedPrecondition(
+                f"backup target {target.id} did not respond to the leader within {CHECK_TIMEOUT_SECONDS:g} s",
+                remedy="Check the URL and the credentials, and that the managers can reach it.",
+            ) from error
+
+    async def _back_up(self, name: str) -> BackupTarget:
+        from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to
+
+        target = decide.target_named(self._store.view, name)
+        await back_up_to(target, self._store, self._writer, self._clock, is_manual=True)
+        return decide.target_named(self._store.view, name)
+
+    async def _remove(self, name: str) -> None:
+        async with self._writer.serialized():
+            await self._writer.update(lambda snapshot: decide.remove_target(snapshot, name))

@@ -1,0 +1,182 @@
+"""Which nodes can be rebooted, in which order, and whether the cluster can spare one now (pure)."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from pyswarm.common.rules.agent_features import REBOOTS
+from pyswarm.common.rules.host_data import preferred_host_paths
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.quorum import is_current_voter, is_majority
+from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.scheduler.volume_locations import follows_volumes
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.reboots.degraded_services import (
+    has_starting_tasks,
+    has_unproven_tasks,
+    is_missing,
+    last_replicas_on,
+)
+from pyswarm.manager.features.reboots.state import is_held_for_reboot
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.raft.status import MemberReport
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Service
+from pyswarm.proto.model.reboots import RebootOperation
+from pyswarm.proto.model.states import Availability, NodeState, Role, UpdateState
+from pyswarm.proto.model.volumes import ManagedVolume
+
+STANDBY_TRANSFER_SECONDS: Final = 30.0
+"""A standby is current while its snapshot is no older than its interval plus this time."""
+
+
+class ClusterHealth(NamedTuple):
+    """What the leader knows besides the store. All ids are those of nodes, and `stale_standbys` has volume names."""
+
+    leader_id: str
+    voter_ids: frozenset[str]
+    current_voter_ids: frozenset[str]
+    stale_standbys: tuple[str, ...] = ()
+
+
+class Obstacle(NamedTuple):
+    reason: str
+    remedy: str
+
+
+def cluster_health(
+    snapshot: Snapshot, report: MemberReport, node_ids: dict[str, str], pools: PoolReports, *, now: float
+) -> ClusterHealth:
+    """`report` is the leader's, and `node_ids` are those of the voters by Raft id."""
+    lags = {peer.raft_id: report.last_index - peer.match_index for peer in report.peers if peer.match_index is not None}
+    lags[report.member.raft_id] = 0
+    current = (id for id in report.in_reach if id in lags and is_current_voter(is_voter=id in node_ids, lag=lags[id]))
+    stale = (volume.name for volume in snapshot.all(ManagedVolume) if _has_stale_standby(snapshot, volume, pools, now))
+    return ClusterHealth(
+        report.member.node_id, frozenset(node_ids.values()), frozenset(node_ids[id] for id in current), tuple(stale)
+    )
+
+
+def turn_order(health: ClusterHealth, node: Node) -> tuple[bool, bool, str, str]:
+    """Sort workers first and the leader last, so that leadership changes only once."""
+    return node.id in health.voter_ids, node.id == health.leader_id, node_name(node), node.id
+
+
+def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth) -> Obstacle | None:
+    """Return why the node cannot be rebooted, however long the operation waits."""
+    if REBOOTS not in node.description.features or not node.description.instance_id:
+        return Obstacle(
+            "it does not accept reboot requests",
+            "Upgrade its pyswarmd, or allow reboots in its config.toml. Otherwise drain it and reboot it by hand.",
+        )
+    if node.id in health.voter_ids:
+        voters = len(health.voter_ids)
+        if voters > 1 and not is_majority(voters - 1, of=voters):
+            return Obstacle(
+                "it is one of two managers, and the cluster has no quorum without it",
+                "Promote a third manager with `pyswarm node promote NODE`.",
+            )
+        if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
+            return Obstacle(
+                "it is a manager, and autolock would keep it locked after its boot",
+                "Drain it, reboot it by hand and run `pyswarm unlock` on it.",
+            )
+    if node.spec.availability is Availability.PAUSE and not is_held_for_reboot(snapshot, node):
+        services = filter(None, (snapshot.service(t.service_id) for t in snapshot.tasks_of_node(node.id) if t.is_live))
+        if name := min((service.spec.name for service in services if _has_data(service)), default=""):
+            return Obstacle(
+                f"it is paused, so service {name} could not start again with its data there",
+                f"Run `pyswarm node update --availability active {node.id}` first.",
+            )
+    return None
+
+
+def last_replicas_refusal(
+    snapshot: Snapshot, node: Node, degraded_ids: Iterable[str], *, now: float
+) -> Obstacle | None:
+    """A service that cannot start its other replicas may be unable to start these again."""
+    if (service := last_replicas_on(snapshot, node.id, degraded_ids, now=now)) is None:
+        return None
+    return Obstacle(
+        f"it has the last running replicas of service {service.spec.name}, whose other tasks do not run",
+        f"`pyswarm why {service.spec.name}` explains it. Repair the service, or scale it to the replicas that run.",
+    )
+
+
+def node_obstacles(snapshot: Snapshot, operation: RebootOperation, health: ClusterHealth) -> Iterator[Obstacle]:
+    """Yield the managers and nodes that must recover before another node goes down."""
+    not_ready: list[Node] = []
+    for node in snapshot.nodes():
+        is_manager = Role.MANAGER in (node.role, node.spec.role) or node.id in health.voter_ids
+        if is_manager and (node.id not in health.current_voter_ids or node.spec.role is not Role.MANAGER):
+            yield Obstacle(f"manager {node_name(node)} is not an up-to-date voter", "`pyswarm raft status` shows why.")
+        is_excused = node.status.has_left or node.id in operation.down_node_ids
+        if node.status.state is not NodeState.READY and not is_excused:
+            not_ready.append(node)
+    for node in not_ready:
+        yield Obstacle(f"node {node_name(node)} is not ready", f"`pyswarm why {node.id}` explains it.")
+
+
+def cluster_obstacles(
+    snapshot: Snapshot, operation: RebootOperation, health: ClusterHealth, *, now: float
+) -> Iterator[Obstacle]:
+    """Yield everything that must recover between two nodes, the cheapest checks first.
+
+    The proxy of routes is a service, whose tasks run only once they pass their health check.
+    """
+    yield from node_obstacles(snapshot, operation, health)
+    for name in health.stale_standbys:
+        yield Obstacle(f"the standby of volume {name} is not current", f"`pyswarm volume inspect {name}` shows why.")
+    for service in filter(None, map(snapshot.service, operation.degraded_service_ids)):
+        if has_starting_tasks(snapshot, service, now=now):
+            yield service_obstacle(service, "has tasks that are starting")
+    excused_ids = frozenset(operation.degraded_service_ids)
+    services = [s for s in snapshot.services() if not s.spec.mode.is_job and s.id not in excused_ids]
+    for service in services:
+        if service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+            yield service_obstacle(service, "is being updated")
+        elif any(is_missing(snapshot, task) for task in snapshot.tasks_of_service(service.id)):
+            yield service_obstacle(service, "has tasks that are not running")
+    for service in services:
+        # A node that has just become active has no global tasks yet, and so none that could be missing.
+        if service.spec.mode.is_per_node and reconcile(snapshot, service, now=now, new_id=lambda: "planned").changes:
+            yield service_obstacle(service, "has tasks that are not running")
+
+
+def stability_obstacles(
+    snapshot: Snapshot, operation: RebootOperation, *, created_before: float, now: float
+) -> Iterator[Obstacle]:
+    """Yield the services that a turn may have sent into a crash loop, which the next turn would then excuse."""
+    excused_ids = frozenset(operation.degraded_service_ids)
+    for service in snapshot.services():
+        is_checked = not service.spec.mode.is_job and service.id not in excused_ids
+        if is_checked and has_unproven_tasks(snapshot, service, created_before=created_before, now=now):
+            yield service_obstacle(service, "has tasks that have not kept running for a minute")
+
+
+def service_obstacle(service: Service, state: str) -> Obstacle:
+    return Obstacle(f"service {service.spec.name} {state}", f"`pyswarm why {service.spec.name}` explains it.")
+
+
+def down_node_ids(snapshot: Snapshot) -> tuple[str, ...]:
+    return tuple(node.id for node in snapshot.nodes() if is_lost(node))
+
+
+def _has_data(service: Service) -> bool:
+    has_mounts = follows_volumes(service.spec.task_template) or bool(preferred_host_paths(service.spec))
+    return has_mounts and service.spec.mode.replicated is not None
+
+
+def _has_stale_standby(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, now: float) -> bool:
+    """A volume whose node or standby is down, or that no node can be the standby of, has nothing to wait for."""
+    cluster = volume.cluster
+    if cluster is None or cluster.is_removing or not cluster.standby_node_id:
+        return False
+    if is_lost(snapshot.node(volume.node_id)) or is_lost(snapshot.node(cluster.standby_node_id)):
+        return False
+    interval_seconds = cluster_options(cluster.options).standby_seconds
+    if not interval_seconds:
+        return False  # it is replicated only as a part of a set, with the volume that asks for it
+    age_seconds = pools.replica_age_seconds(volume, cluster.standby_node_id, now=now)
+    is_recent = age_seconds is not None and age_seconds <= interval_seconds + STANDBY_TRANSFER_SECONDS
+    return not is_recent or pools.replica_epoch(volume, cluster.standby_node_id) < cluster.epoch

@@ -1,0 +1,69 @@
+"""Keep a deploy or an automatic rollback from opening a protected route unnoticed (pure).
+
+common/specs/newer_fields.py refuses the updates of clients that do not know route options.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.common.values.route_options import lost_protection
+from pyswarm.common.values.routes import format_address, route_key
+from pyswarm.manager.features.routes.table import all_routes
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.routes import Route
+from pyswarm.proto.model.spec import ServiceSpec
+
+
+def lost_protection_warnings(snapshot: Snapshot, stack: str, specs: Sequence[ServiceSpec]) -> Iterator[str]:
+    """Yield a warning for each route of a stack that these specs would leave without its password or allow list."""
+    deployed = {route_key(route): route for route, service in all_routes(snapshot) if service.stack == stack}
+    for route in (route for spec in specs for route in spec.endpoint_spec.routes):
+        if keys := lost_protection(deployed.get(route_key(route), route).options, route.options):
+            yield f"route {format_address(route)} loses its {' and '.join(keys)}, which the deployed route has"
+
+
+def with_current_protection(
+    snapshot: Snapshot, services: Sequence[Service], previous: Sequence[ServiceSpec]
+) -> list[ServiceSpec]:
+    """Return the specs for an automatic rollback of `services`, with the passwords and allow lists that they have now.
+
+    A protected route that `previous` lacks stays with its service if another route might get its requests.
+    """
+    ids, routes = {service.id for service in services}, all_routes(snapshot)
+    protected = {route_key(route): route for route, owner in routes if owner.id in ids and route.options.is_protected}
+    restored = [route for spec in previous for route in spec.endpoint_spec.routes]
+    hosts = {route.host for route in restored} | {route.host for route, owner in routes if owner.id not in ids}
+    current = [route for route, owner in routes if owner.id in ids]
+    added_keys = protected.keys() - set(map(route_key, restored))
+    current_routes = {service.spec.name: service.spec.endpoint_spec.routes for service in services}
+
+    def routes_of(spec: ServiceSpec) -> Iterator[Route]:
+        for route in spec.endpoint_spec.routes:
+            yield _with_protection(route, _matching_route(route, current))
+        for route in current_routes.get(spec.name, ()):
+            if route_key(route) in added_keys and hosts & {route.host, f"*.{route.host.partition('.')[2]}", ""}:
+                yield route
+
+    return [
+        replace(spec, endpoint_spec=replace(spec.endpoint_spec, routes=tuple(routes_of(spec)))) for spec in previous
+    ]
+
+
+def _matching_route(restored: Route, routes: Sequence[Route]) -> Route:
+    """Return the route that now gets the requests of a restored one, or else that one."""
+    candidates = [
+        route
+        for route in routes
+        if route.host in (restored.host, f"*.{restored.host.partition('.')[2]}")
+        and (route_key(route) == route_key(restored) or not route.is_exact_path)
+        and f"{restored.path}/".startswith(f"{route.path}/")
+    ]
+    return max(candidates, key=lambda r: (r.host == restored.host, len(r.path), r.is_exact_path), default=restored)
+
+
+def _with_protection(route: Route, current: Route) -> Route:
+    basic_auth = current.options.basic_auth or route.options.basic_auth
+    allow = current.options.allow or route.options.allow
+    return replace(route, options=replace(route.options, basic_auth=basic_auth, allow=allow))

@@ -1,0 +1,202 @@
+"""Decide how the proxy's service, configs and secrets must change to serve the routes (pure).
+
+The write of the first route creates the network (writes.py), and certificates/ stores the keys and certificates.
+"""
+
+import dataclasses
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.manager.core.operations.network_removal import network_removal_changes
+from pyswarm.manager.core.operations.secrets import Payload, newest_secret, with_preconditions
+from pyswarm.manager.core.operations.services import changed_service, created_service, new_service, removed_service
+from pyswarm.manager.core.orchestrator.slots import NewId
+from pyswarm.manager.core.orchestrator.updates.in_place import effective_template, with_in_place_files
+from pyswarm.manager.features.routes.certificates.pem import inspect_pem
+from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
+from pyswarm.manager.features.routes.checks import check_proxy_can_run
+from pyswarm.manager.features.routes.handover import pending_handovers, plain_http_backends, served_certificates
+from pyswarm.manager.features.routes.haproxy.config import render
+from pyswarm.manager.features.routes.haproxy.container import container_spec
+from pyswarm.manager.features.routes.haproxy.maps import Backend, third_release_maps
+from pyswarm.manager.features.routes.network import attached_services, backend_address, ensure_proxy_network
+from pyswarm.manager.features.routes.ownership import PROXY_LABEL, proxy_service
+from pyswarm.manager.features.routes.protection import password_files
+from pyswarm.manager.features.routes.proxy_service import proxy_service_spec, remove_surplus_replicas
+from pyswarm.manager.features.routes.settings import with_defaults
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
+from pyswarm.manager.features.routes.task_pools import with_task_pools
+from pyswarm.manager.store.changes import Change, Create, Delete, Update
+from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.kinds import KIND_OF
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import PROXY_NETWORK_ID
+from pyswarm.proto.model.objects import Config, Network, Secret, Service
+from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, Proxy
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec, payload_ids_of
+from pyswarm.proto.model.states import UpdateState
+
+
+class ProxyPlan(Struct, frozen=True):
+    """Three writes, in this order. Only `service` must be atomic; the others may not fit into one Raft entry."""
+
+    preparation: tuple[Change, ...] = ()
+    service: tuple[Change, ...] = ()
+    cleanup: tuple[Change, ...] = ()
+
+
+def plan_proxy(snapshot: Snapshot, *, new_id: NewId, now: float) -> ProxyPlan:
+    """Raises AlreadyExists if the proxy's name or ports are taken, and ResourceExhausted if its network is full."""
+    routes, proxy = all_routes(snapshot), snapshot.find(Proxy, PROXY_NAME)
+    if not routes:
+        return _removal(snapshot)
+    if proxy is None:
+        return ProxyPlan(preparation=(Create(Proxy(PROXY_NAME)),))
+    # An automatic rollback takes no lock, so it can restore a route just as the network is being removed.
+    if network := ensure_proxy_network(snapshot, is_encrypted=proxy.spec.is_encrypted):
+        return ProxyPlan(preparation=network)
+    if not proxy.placeholder_pem:
+        return ProxyPlan()
+    payloads, settings = _Payloads(snapshot, new_id), with_defaults(proxy.spec)
+    certificates = dict(_certificates(snapshot, with_shared_certificates(snapshot, routes), payloads))
+    previous = {route: handover.backend for route, handover in pending_handovers(snapshot, routes).items()}
+    backends = [previous.get(route) or Backend(route, backend_address(service)) for route, service in routes]
+    backends = [_with_certificate_state(backend, certificates) for backend in backends]
+    passwords = password_files(snapshot, routes)
+    files = render(
+        with_task_pools(snapshot, [*backends, *plain_http_backends(snapshot, routes)], passwords, now=now),
+        {host: secret.id for host, secret in certificates.items()},
+        proxy.account_thumbprint,
+        settings,
+        passwords,
+    )
+    container = container_spec(
+        settings.image,
+        configs=dict(_stored_files(snapshot, files, payloads, has_hashes=bool(passwords))),
+        certificates=certificates,
+        placeholder=payloads.secret("placeholder", proxy.placeholder_pem.encode()),
+    )
+    changes = _service_changes(snapshot, proxy_service_spec(snapshot, settings, container), new_id)
+    needed = _needed_ids(snapshot.with_changes(changes, version=snapshot.version + 1))
+    return ProxyPlan(tuple(payloads.created), with_preconditions(snapshot, changes), _cleanup(snapshot, needed))
+
+
+class _Payloads:
+    """Finds the proxy's secrets and configs by their purpose and content, and creates the missing ones."""
+
+    def __init__(self, snapshot: Snapshot, new_id: NewId) -> None:
+        self._new_id = new_id
+        stored = {(p.spec.labels[PROXY_LABEL], p.spec.data): p for p in _stored_payloads(snapshot)}
+        self._secrets = {key: p for key, p in stored.items() if isinstance(p, Secret)}
+        self._configs = {key: p for key, p in stored.items() if isinstance(p, Config)}
+        self.created: list[Change] = []
+
+    def secret(self, purpose: str, data: bytes) -> Secret:
+        if (purpose, data) not in self._secrets:
+            id = self._new_id()
+            spec = SecretSpec(name=f"{PROXY_NAME}-{purpose}-{id}", labels={PROXY_LABEL: purpose}, data=data)
+            self._secrets[purpose, data] = Secret(id, spec=spec)
+            self.created.append(Create(self._secrets[purpose, data]))
+        return self._secrets[purpose, data]
+
+    def config(self, purpose: str, data: bytes) -> Config:
+        if (purpose, data) not in self._configs:
+            id = self._new_id()
+            spec = ConfigSpec(name=f"{PROXY_NAME}-{purpose}-{id}", labels={PROXY_LABEL: purpose}, data=data)
+            self._configs[purpose, data] = Config(id, spec=spec)
+            self.created.append(Create(self._configs[purpose, data]))
+        return self._configs[purpose, data]
+
+
+def _stored_files(
+    snapshot: Snapshot, files: Mapping[str, bytes], payloads: _Payloads, *, has_hashes: bool
+) -> Iterator[tuple[str, Payload]]:
+    """Yield each file's name with the config or secret that holds it.
+
+    A leader finds the maps by their purpose, and HAProxy by their file name. While a manager of the third release may
+    become the leader, that purpose belongs to copies in its format, which HAProxy does not load.
+    """
+    copies = {} if can_store(snapshot, "Route.options") else third_release_maps(files)
+    for name, data in files.items():
+        if name in copies:
+            yield name, payloads.config(f"{name}.loaded", data)
+            yield f"{name}.copy", payloads.config(name, copies[name])
+        elif name == "haproxy.cfg" and has_hashes:
+            yield name, payloads.secret(name, data)
+        else:
+            yield name, payloads.config(name, data)
+
+
+def _certificates(
+    snapshot: Snapshot, routes: Sequence[ServiceRoute], payloads: _Payloads
+) -> Iterator[tuple[str, Secret]]:
+    """Yield each host's secret. Users' secrets are copied in normalized form: one bad file would break all hosts."""
+    served_ids = served_certificates(snapshot)
+    for host, name in {route.host: route.certificate for route, _ in routes if route.protocol == "https"}.items():
+        if not name:
+            record = snapshot.find(HostCertificate, host)
+            secret_id = record.secret_id if record is not None and record.secret_id else served_ids.get(host, "")
+            if (secret := snapshot.secret(secret_id)) is not None:
+                yield host, secret
+        elif (user_secret := newest_secret(snapshot, name)) is not None:
+            try:
+                bundle = inspect_pem(user_secret.spec.data)
+            except InvalidArgument:
+                continue  # `route ls` and `why` report it
+            yield host, payloads.secret("copy", bundle.pem)
+
+
+def _with_certificate_state(backend: Backend, certified_hosts: Collection[str]) -> Backend:
+    host = backend.route.host
+    is_covered = not host or host in certified_hosts or f"*.{host.partition('.')[2]}" in certified_hosts
+    return dataclasses.replace(backend, lacks_certificate=backend.route.protocol == "https" and not is_covered)
+
+
+def _service_changes(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> tuple[Change, ...]:
+    service = proxy_service(snapshot)
+    if service is None:
+        check_proxy_can_run(snapshot)
+        return created_service(snapshot, new_service(snapshot, spec, new_id))
+    if service.spec == spec:
+        return ()
+    update, *others = changed_service(snapshot, service, spec, rollback=False)
+    assert isinstance(update, Update)
+    assert isinstance(update.object, Service)
+    # The previous spec's files are deleted, so there is nothing to roll back to.
+    changed = replace(update.object, previous_spec=None)
+    keeps_tasks = with_in_place_files(service.spec.task_template, spec.task_template) == spec.task_template
+    if keeps_tasks and service.update_status.state is UpdateState.PAUSED:
+        changed = replace(changed, update_status=service.update_status)  # new files do not repair a broken image
+    return (Update(changed), *others, *remove_surplus_replicas(snapshot, changed))
+
+
+def _needed_ids(snapshot: Snapshot) -> set[str]:
+    service = proxy_service(snapshot)
+    assert service is not None
+    needed = set(payload_ids_of(service.spec.task_template))
+    versions = {task.spec_version for task in snapshot.tasks_of_service(service.id) if task.is_live}
+    for revision in snapshot.revisions_of_service(service.id):
+        if revision.spec_version in versions:
+            needed.update(payload_ids_of(effective_template(service, revision)))
+    return needed
+
+
+def _removal(snapshot: Snapshot) -> ProxyPlan:
+    service, network = proxy_service(snapshot), snapshot.find(Network, PROXY_NETWORK_ID)
+    changes = () if service is None else removed_service(service)
+    if network is not None and not network.is_going and not attached_services(snapshot):
+        changes += network_removal_changes(snapshot, network)
+    return ProxyPlan(service=changes, cleanup=_cleanup(snapshot, ()))
+
+
+def _cleanup(snapshot: Snapshot, needed_ids: Collection[str]) -> tuple[Change, ...]:
+    unused = (p for p in _stored_payloads(snapshot) if p.id not in needed_ids)
+    return tuple(Delete(KIND_OF[type(p)].name, p.id) for p in unused)
+
+
+def _stored_payloads(snapshot: Snapshot) -> list[Payload]:
+    payloads: list[Payload] = [*snapshot.secrets(), *snapshot.configs()]
+    return [payload for payload in payloads if PROXY_LABEL in payload.spec.labels]

@@ -1,0 +1,184 @@
+"""The Routes service. No response contains a key. The code behind it is imported when it is first needed."""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.pki.pem_files import certificate_to_pem, parse_certificates
+from pyswarm.common.rules.served_ports import port_problem
+from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.features.routes.ownership import proxy_service
+from pyswarm.manager.features.routes.table import (
+    all_routes,
+    has_routes,
+    proxy_ports,
+    proxy_settings,
+    routed_services,
+)
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.kinds import YES
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.model.networks import PROXY_NETWORK_ID
+from pyswarm.proto.model.objects import Network
+from pyswarm.proto.model.route_traffic import RouteTraffic
+from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, Proxy, ProxySpec
+from pyswarm.proto.v1 import logs_pb2, types_pb2
+from pyswarm.proto.v1 import routes_pb2 as pb
+
+if TYPE_CHECKING:
+    from pyswarm.manager.features.routes.proxy_reports import ProxyReport, QueryPort
+
+
+class RoutesServicer:
+    def __init__(
+        self,
+        *,
+        store: Store,
+        writer: Writer,
+        consensus: Consensus,
+        clock: Clock,
+        broker: LogBroker,
+        query_port: "QueryPort",
+    ) -> None:
+        self._broker = broker
+        self._query_port = query_port
+        self._store = store
+        self._writer = writer
+        self._consensus = consensus
+        self._clock = clock
+
+    async def ListRoutes(self, request: pb.ListRoutesRequest, context: Any) -> pb.ListRoutesResponse:
+        await self._consensus.read_barrier()
+        snapshot = self._store.view
+        if not has_routes(snapshot) and not snapshot.ids_by(HostCertificate, "challenge", YES):
+            return pb.ListRoutesResponse()
+        from pyswarm.manager.features.routes.proxy_reports import ask_proxies, wanted_generation
+
+        rights, now, reports = caller_rights(), self._clock.now(), []
+        needs_reports = request.with_tasks or request.with_traffic or request.with_generation
+        if needs_reports and any(map(rights.can_see, routed_services(snapshot))):
+            reports = await ask_proxies(snapshot, self._query_port, with_traffic=request.with_traffic, now=now)
+        # Parsing users' certificates is too slow for the event loop.
+        response = await asyncio.to_thread(_route_list, snapshot, rights, reports, now)
+        if request.with_generation and response.routes:
+            response.generation = await asyncio.to_thread(wanted_generation, snapshot, SYSTEM_ENTROPY.new_id, now=now)
+        return response
+
+    async def SubscribeRouteLogs(
+        self, request: pb.SubscribeRouteLogsRequest, context: Any
+    ) -> AsyncIterator[logs_pb2.LogMessage]:
+        from pyswarm.manager.features.routes.request_log import RequestLog
+
+        def open_log(options: logs_pb2.LogOptions) -> AsyncGenerator[logs_pb2.LogMessage, None]:
+            if (proxy := proxy_service(self._store.view)) is None:
+                raise Unavailable("the proxy has not been created yet", remedy="`pyswarm route ls` shows why.")
+            subscription = logs_pb2.SubscribeLogsRequest(service_ids=[proxy.id], options=options)
+            return self._broker.subscribe(subscription, UNRESTRICTED)
+
+        await self._consensus.read_barrier()
+        log = await asyncio.to_thread(RequestLog, self._store, caller_rights(), request.selector, open_log)
+        async with aclosing(log.messages(request.options)) as messages:
+            async for message in messages:
+                yield message
+
+    async def GetProxy(self, request: pb.GetProxyRequest, context: Any) -> pb.ProxyInfo:
+        await self._consensus.read_barrier()
+        return _proxy_info(self._store.view)
+
+    async def UpdateProxy(self, request: pb.UpdateProxyRequest, context: Any) -> pb.ProxyInfo:
+        from pyswarm.manager.features.routes.front import front_warnings
+        from pyswarm.manager.features.routes.settings import update_proxy
+
+        spec, fields = from_message(request.spec, ProxySpec), frozenset(request.fields)
+        if spec.acme_ca_pem:
+            # Viewers can read this setting, so a key in the same file must not be stored.
+            certificates = parse_certificates(spec.acme_ca_pem.encode(), source="the ACME server's CA file")
+            spec = replace(spec, acme_ca_pem="".join(map(certificate_to_pem, certificates)))
+        if fields & {"dns_provider", "dns_secret"}:
+            await _check_dns_provider(self._store.view, spec, fields)
+        async with self._writer.serialized():
+            await self._writer.update(lambda snapshot: update_proxy(snapshot, spec, fields))
+        info = _proxy_info(self._store.view)
+        info.warnings.extend(front_warnings(self._store.view, fields))
+        return info
+
+
+async def _check_dns_provider(snapshot: Snapshot, requested: ProxySpec, fields: frozenset[str]) -> None:
+    """Have the library check the provider and the options in the secret. Raises FailedPrecondition."""
+    from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of
+    from pyswarm.manager.features.routes.certificates.job_process import check_credentials
+    from pyswarm.manager.features.routes.settings import update_proxy
+
+    plan = update_proxy(snapshot, requested, fields)
+    settings = proxy_settings(snapshot.with_changes(plan.changes, version=snapshot.version + 1))
+    if settings.dns_provider:
+        credentials = credentials_of(snapshot, provider=settings.dns_provider, secret_name=settings.dns_secret)
+        await check_credentials(credentials)
+
+
+def _route_list(
+    snapshot: Snapshot, rights: Rights, reports: Sequence["ProxyReport"], now: float
+) -> pb.ListRoutesResponse:
+    from pyswarm.manager.features.routes.certificates.challenge_records import removal_warnings
+    from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
+    from pyswarm.manager.features.routes.certificates.status import certificate_status
+    from pyswarm.manager.features.routes.haproxy.maps import route_id
+    from pyswarm.manager.features.routes.protection import password_problem
+    from pyswarm.manager.features.routes.status import pending_routes, proxy_problem, reload_seconds
+    from pyswarm.manager.features.routes.task_pools import sticky_problems
+
+    routes = with_shared_certificates(snapshot, [r for r in all_routes(snapshot) if rights.can_see(r.service)])
+    with rights.masking_errors():
+        response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot)) if routes else "")
+    response.reload_seconds = reload_seconds(snapshot, now=now) if routes else 0.0
+    for report in reports:
+        response.proxy_tasks.append(
+            to_message(replace(report.status, error=rights.mask(report.status.error)), pb.ProxyTaskStatus)
+        )
+    counters = [(r.traffic, RouteTraffic(r.status.task_id)) for r in reports if r.traffic is not None]
+    statuses = [(item, certificate_status(snapshot, item.route, now=now)) for item in routes]
+    response.warnings.extend(removal_warnings(snapshot, rights.scope.has_host if rights.scope else lambda _: True))
+    visible_ids = {service.id for _, service in routes}
+    response.warnings.extend(text for id, text in sticky_problems(snapshot, now=now).items() if id in visible_ids)
+    pending = pending_routes(snapshot, statuses)
+    ports = proxy_ports(proxy_settings(snapshot))
+    problems: dict[tuple[str, int], str] = {}
+    for (route, service), status in statuses:
+        if (key := (service.id, route.target_port)) not in problems:
+            problem = port_problem(service, snapshot.tasks_of_service(service.id), only_port=route.target_port)
+            problems[key] = problem.text if problem else ""
+        response.routes.add(
+            route=to_message(route, types_pb2.Route),
+            service_id=service.id,
+            service_name=service.spec.name,
+            certificate=None if status is None else to_message(status, pb.CertificateStatus),
+            port_problem=password_problem(snapshot, route) or ("" if route.options.redirect else problems[key]),
+            is_pending=route in pending,
+            published_port=ports[route.protocol],
+            traffic=[to_message(by_id.get(route_id(route), idle), pb.RouteTraffic) for by_id, idle in counters],
+        )
+    return response
+
+
+def _proxy_info(snapshot: Snapshot) -> pb.ProxyInfo:
+    from pyswarm.manager.features.routes.settings import with_defaults
+
+    proxy = snapshot.find(Proxy, PROXY_NAME) or Proxy(PROXY_NAME)
+    network = snapshot.find(Network, PROXY_NETWORK_ID)
+    return pb.ProxyInfo(
+        spec=to_message(proxy.spec, pb.ProxySpec),
+        effective=to_message(with_defaults(proxy.spec), pb.ProxySpec),
+        local_ca_pem=proxy.local_ca_pem,
+        subnet="" if network is None else network.subnets[0].subnet,
+    )

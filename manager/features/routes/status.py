@@ -1,0 +1,121 @@
+"""What `route ls` and `why` say about the proxy and about a service's routes (pure)."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.values.routes import format_address, format_route
+from pyswarm.manager.api.explain.explanation import Explanation
+from pyswarm.manager.api.explain.restarts import utc_time
+from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
+from pyswarm.manager.features.routes.certificates.status import certificate_status
+from pyswarm.manager.features.routes.checks import check_proxy_can_run
+from pyswarm.manager.features.routes.handover import pending_handovers, proxy_files
+from pyswarm.manager.features.routes.haproxy.files import parse_certificate_list
+from pyswarm.manager.features.routes.haproxy.maps import current_target, has_current_options, parse_route_maps
+from pyswarm.manager.features.routes.network import backend_address
+from pyswarm.manager.features.routes.ownership import proxy_service
+from pyswarm.manager.features.routes.protection import password_problem
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, has_routes
+from pyswarm.manager.features.routes.task_pools import is_sticky, sticky_problems
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import AlreadyExists
+from pyswarm.proto.model.routes import PROXY_NAME, CertificateStatus, Route
+from pyswarm.proto.model.states import UpdateState
+
+EXPLAINED_ROUTES_MAX: Final = 10
+
+_RELOAD_SECONDS: Final = 3.0
+"""The proxy's container takes up to 2 s to notice new files (haproxy/container.py)."""
+
+_REMEDY: Final = f"See `pyswarm why {PROXY_NAME}`; `pyswarm proxy update` changes its image and constraints."
+
+
+def proxy_problem(snapshot: Snapshot) -> str:
+    """Return why the proxy does not serve the routes as configured, with any remedy on a second line, or ""."""
+    if not has_routes(snapshot):
+        return ""
+    service = proxy_service(snapshot)
+    if service is None:
+        try:
+            check_proxy_can_run(snapshot)
+        except AlreadyExists as error:
+            return f"{error.message}\n{error.remedy}"
+        return "the proxy is being created"
+    if snapshot.running_of_service(service.id):
+        is_paused = service.update_status.state is UpdateState.PAUSED
+        return f"the proxy's update is paused: {service.update_status.message}\n{_REMEDY}" if is_paused else ""
+    failing = [task for task in snapshot.tasks_of_service(service.id) if task.status.err]
+    if not failing:
+        return "the proxy is starting"
+    cause = max(failing, key=lambda task: task.created_at).status.err
+    return f"no task of the proxy is running: {cause}\n{_REMEDY}"
+
+
+def pending_routes(snapshot: Snapshot, routes: Sequence[tuple[ServiceRoute, CertificateStatus | None]]) -> set[Route]:
+    """Return the routes that no running proxy has in its files.
+
+    A route does not wait for a certificate that has failed, or that a public CA has yet to issue.
+    """
+    proxy = proxy_service(snapshot)
+    files = proxy_files(snapshot) if proxy is not None and snapshot.running_of_service(proxy.id) else {}
+    maps, certified_hosts = parse_route_maps(files), parse_certificate_list(files)
+    pending = set()
+    for (route, service), status in routes:
+        is_issued = status is not None and not status.error and (status.source != "acme" or status.expires_at > 0)
+        lacks_certificate = is_issued and route.host != "" and route.host not in certified_hosts
+        has_target = current_target(maps, route) == (backend_address(service), route.target_port)
+        if lacks_certificate or not has_target or not has_current_options(maps, route):
+            pending.add(route)
+    return pending
+
+
+def reload_seconds(snapshot: Snapshot, *, now: float) -> float:
+    """Return how much longer the proxy's tasks may take to load its newest files."""
+    proxy = proxy_service(snapshot)
+    if proxy is None:
+        return 0.0
+    # A task that has just started may have done so with older files.
+    changed_at = max([proxy.updated_at, *(task.status.running_at for task in snapshot.tasks_of_service(proxy.id))])
+    return max(0.0, _RELOAD_SECONDS - max(0.0, now - changed_at))
+
+
+def with_route_facts(snapshot: Snapshot, explanation: Explanation, *, now: float) -> Explanation:
+    """Add a service's routes to its explanation, those with a problem first."""
+    service = snapshot.service(explanation.id)
+    in_stack = [item for item in all_routes(snapshot) if service is not None and item.service.stack == service.stack]
+    routes = [item.route for item in with_shared_certificates(snapshot, in_stack) if item.service.id == explanation.id]
+    statuses = [(route, certificate_status(snapshot, route, now=now)) for route in routes]
+    explained = sorted(statuses, key=lambda item: not (item[1] and item[1].error))[:EXPLAINED_ROUTES_MAX]
+    facts = [f"route {format_route(route)}: {_certificate_text(status, now)}" for route, status in explained]
+    if len(routes) > len(explained):
+        facts.append(f"`pyswarm route ls` lists all {len(routes)} routes")
+    facts += [
+        f"requests for {format_address(route)} still go to service {item.previous.spec.name}, until this one is ready"
+        for route, item in pending_handovers(snapshot).items()
+        if item.successor.id == explanation.id
+    ][:EXPLAINED_ROUTES_MAX]
+    texts = [password_problem(snapshot, route) for route, _ in explained]
+    if any(map(is_sticky, routes)):
+        texts.append(sticky_problems(snapshot, now=now).get(explanation.id, ""))
+    route_problems = [text.partition("\n") for text in texts if text]
+    facts += [cause for cause, _, _ in route_problems]
+    problem, _, proxy_remedy = proxy_problem(snapshot).partition("\n")
+    if problem:
+        facts.append(problem)
+    remedies = dict.fromkeys(filter(None, [proxy_remedy, *(status.remedy for _, status in explained if status)]))
+    remedies |= dict.fromkeys(remedy for _, _, remedy in route_problems)
+    return replace(explanation, facts=(*explanation.facts, *facts), remedies=(*explanation.remedies, *remedies))
+
+
+def _certificate_text(status: CertificateStatus | None, now: float) -> str:
+    if status is None:
+        return "plain HTTP"
+    validity = "valid until" if status.expires_at > now else "expired at"
+    parts = [f"certificate {validity} {utc_time(status.expires_at)}" if status.expires_at else "no certificate yet"]
+    if status.error:
+        parts.append(status.error)
+        if status.next_attempt_at > now:
+            parts.append(f"next attempt at {utc_time(status.next_attempt_at)}")
+    return "; ".join(parts)

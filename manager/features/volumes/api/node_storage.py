@@ -1,0 +1,84 @@
+"""The NodeStorage service: relay a query to one node, name the services of its volumes, and apply the caller's scope.
+
+Runs on the leader and stores nothing. The node's side is worker/agent/node_storage.py.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from pyswarm.common.specs.image_mounts import SEED_DIGEST_LABEL
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.core.dispatcher.assignments import service_volumes_on
+from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
+from pyswarm.manager.hidden_names import HIDDEN
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.proto.errors import PermissionDenied, SwarmError
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+from pyswarm.proto.v1 import node_storage_pb2_grpc
+from pyswarm.proto.v1.runtime_pb2 import Volume
+
+
+class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
+    def __init__(self, store: Store, query_node: Callable[[str, bytes], Awaitable[bytes]]) -> None:
+        """`query_node` sends a serialized request to the agent of the node with that id, and returns its answer."""
+        self._store = store
+        self._query_node = query_node
+
+    async def GetNodeStorage(self, request: pb.GetNodeStorageRequest, context: Any) -> pb.NodeStorageReport:
+        rights = caller_rights()
+        if request.totals and rights.scope is not None:
+            raise PermissionDenied(
+                "a user who is limited to stacks may not see the disk usage of whole nodes",
+                remedy="`pyswarm volume ls --nodes` shows the sizes of your stacks' volumes.",
+            )
+        try:
+            answer = await self._query_node(request.node_id, request.SerializeToString())
+        except SwarmError as error:  # the agent's message may name other stacks' objects
+            if (masked := rights.mask(error.message)) != error.message:
+                error.message, error.remedy, error.args = masked, "Ask an admin.", (masked,)
+            raise
+        report = pb.NodeStorageReport.FromString(answer)
+        if request.totals:
+            return pb.NodeStorageReport(totals=report.totals)
+        # A node can have thousands of volumes, which is too slow for the event loop.
+        return await asyncio.to_thread(visible_volumes, self._store.view, rights, request.node_id, report)
+
+
+def visible_volumes(
+    snapshot: Snapshot, rights: Rights, node_id: str, report: pb.NodeStorageReport
+) -> pb.NodeStorageReport:
+    """Return the volumes that the caller may see, with the names of their services (pure).
+
+    A scoped user sees the volumes that the scope owns, and those that its services use, such as anonymous ones.
+    """
+    data_owners: dict[str, set[str]] = {}
+    for volume_name, service_name in service_volumes_on(snapshot, node_id):
+        data_owners.setdefault(volume_name, set()).add(service_name)
+    visible = pb.NodeStorageReport()
+    present = {entry.volume.name for entry in report.volumes}
+    lost = [
+        pb.NodeVolume(volume=Volume(name=name))
+        for name, required in required_volumes_on(snapshot, node_id).items()
+        if name not in present and not required.is_inherited
+    ]
+    for entry in (*report.volumes, *lost):
+        name = entry.volume.name
+        services = (
+            *map(snapshot.service, entry.service_ids),
+            *map(snapshot.service_by_name, data_owners.get(name, ())),
+        )
+        names = sorted({service.spec.name for service in services if service is not None and rights.can_see(service)})
+        if rights.scope is None or names or rights.scope.has_volume(snapshot, name):
+            size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
+            row = visible.volumes.add(volume=entry.volume, size_bytes=size_bytes, services=names)
+            row.is_lost = name not in present
+            # A volume takes the labels of its mount, where access/redaction.py hides this one too.
+            if rights.role < UserRole.OPERATOR and row.volume.labels.get(SEED_DIGEST_LABEL):
+                row.volume.labels[SEED_DIGEST_LABEL] = HIDDEN
+            if rights.scope is not None:
+                row.volume.containers[:] = [HIDDEN] * len(entry.volume.containers)
+    return visible

@@ -1,0 +1,139 @@
+"""The StackVolumes service: list and remove a stack's `local` volumes, and look up the `VOLUME`s of an image.
+
+manager/features/volumes/stack_volumes.py decides, and is imported by the first call. The node's side is
+worker/agent/node_storage.py.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import islice
+from typing import Any, Final
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.manager.api.access.checks import authorize, check_stack_request
+from pyswarm.manager.api.access.images import is_foreign
+from pyswarm.manager.api.audit.operations import name_of_node, shorten
+from pyswarm.manager.api.audit.recorder import Recorder
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.core.operations.cluster_images import images_named, is_up
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.changes import Plan
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.model.objects import Node, Service
+from pyswarm.proto.model.spec import images_of
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+from pyswarm.proto.v1 import node_storage_pb2_grpc
+
+log = get_logger(__name__)
+
+IMAGE_NODES_MAX: Final = 3
+"""How many nodes are asked about an image, one after the other."""
+
+IMAGE_QUERY_SECONDS: Final = 5.0
+
+
+class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
+    def __init__(
+        self,
+        *,
+        store: Store,
+        writer: Writer,
+        consensus: Consensus,
+        recorder: Recorder,
+        query_node: Callable[[str, bytes], Awaitable[bytes]],
+    ) -> None:
+        """`query_node` sends a serialized request to the agent of the node with that id, and returns its answer."""
+        self._store = store
+        self._writer = writer
+        self._consensus = consensus
+        self._recorder = recorder
+        self._query_node = query_node
+
+    async def ListStackVolumes(self, request: pb.ListStackVolumesRequest, context: Any) -> pb.ListStackVolumesResponse:
+        from pyswarm.manager.features.volumes.stack_volumes import stack_volumes
+
+        check_stack_request(caller_rights(), request.stack)
+        await self._consensus.read_barrier()
+        # Scanning the services and the records is too slow for the event loop.
+        volumes = await asyncio.to_thread(stack_volumes, self._store.view, request.stack)
+        return pb.ListStackVolumesResponse(volumes=volumes)
+
+    async def RemoveStackVolume(
+        self, request: pb.RemoveStackVolumeRequest, context: Any
+    ) -> pb.RemoveStackVolumeResponse:
+        from pyswarm.manager.features.volumes import stack_volumes as rules
+
+        stack, name, node_id, rights = request.stack, request.name, request.node_id, caller_rights()
+        check_stack_request(rights, stack)
+        await self._consensus.read_barrier()
+        snapshot = self._store.view
+        await asyncio.to_thread(rules.check_removable, snapshot, stack, name, node_id)
+        authorize(rights, snapshot, rules.forget_volume(snapshot, name, node_id).changes)
+        node = snapshot.node(node_id)
+        if node is not None and is_lost(node):
+            raise FailedPrecondition(
+                f"its node {node_name(node)} is down",
+                remedy="Repeat the command when the node is back, or after `pyswarm node rm` if it is lost for good.",
+            )
+        if node is not None and rules.has_stopping_tasks(snapshot, name, node_id):
+            return pb.RemoveStackVolumeResponse(is_stopping=True)
+        # The attempt is recorded first, so that no data is deleted without a record.
+        await self._recorder.record("volume.remove", shorten(f"{name_of_node(snapshot, node_id)}/{name}"))
+        if node is not None and not (answer := await self._remove_on(node, request)).is_removed:
+            return pb.RemoveStackVolumeResponse(is_stopping=answer.has_task_containers, is_spared=answer.is_spared)
+
+        def forget(current: Snapshot) -> Plan:
+            rules.check_removable(current, stack, name, node_id)  # the stack may have been deployed again
+            return rules.forget_volume(current, name, node_id)
+
+        async with self._writer.serialized():
+            await self._writer.update(forget)
+        return pb.RemoveStackVolumeResponse(note=rules.remaining_data(snapshot, name, node_id))
+
+    async def _remove_on(self, node: Node, request: pb.RemoveStackVolumeRequest) -> pb.NodeStorageAnswer:
+        name, required_stack = request.name, "" if request.is_declared else request.stack
+        answer = await self._ask(node.id, pb.NodeStorageQuery(remove_volume=name, required_stack=required_stack))
+        if not (answer.is_removed or answer.has_task_containers or answer.is_spared):
+            raise FailedPrecondition(
+                f"the agent of node {node_name(node)} is too old to remove volumes for the managers",
+                remedy=f"Upgrade the node, or run `pyswarm volume rm {name}` there.",
+            )
+        return answer
+
+    async def GetImageVolumes(self, request: pb.GetImageVolumesRequest, context: Any) -> pb.GetImageVolumesResponse:
+        await self._consensus.read_barrier()
+        snapshot = self._store.view
+        if is_foreign(caller_rights(), snapshot, request.reference):
+            return pb.GetImageVolumesResponse()
+        services = filter(caller_rights().can_see, filter(None, map(snapshot.service_by_name, request.services)))
+        for node_id in nodes_with_image(snapshot, request.reference, services):
+            try:
+                async with asyncio.timeout(IMAGE_QUERY_SECONDS):
+                    answer = await self._ask(node_id, pb.NodeStorageQuery(image=request.reference))
+            except (SwarmError, TimeoutError) as error:
+                log.debug("a node did not report the volumes of an image", node=node_id, reason=error)
+                continue
+            if answer.HasField("volumes"):
+                return pb.GetImageVolumesResponse(volumes=answer.volumes)
+        return pb.GetImageVolumesResponse()
+
+    async def _ask(self, node_id: str, query: pb.NodeStorageQuery) -> pb.NodeStorageAnswer:
+        return pb.NodeStorageAnswer.FromString(await self._query_node(node_id, query.SerializeToString()))
+
+
+def nodes_with_image(snapshot: Snapshot, image: str, services: Iterable[Service]) -> list[str]:
+    """Return the ids of a few nodes that probably have an image, the most likely first (pure)."""
+    node_ids = [node_id for stored in images_named(snapshot, image) for node_id in stored.holders]
+    for service in services:
+        if image in images_of(service.spec.task_template):
+            node_ids += [task.node_id for task in snapshot.tasks_of_service(service.id) if task.status.running_at]
+    if not parse_reference(image).digest:  # no registry has it, so it was probably loaded on each node
+        node_ids += [node.id for node in snapshot.nodes()]
+    usable = (id for id in dict.fromkeys(node_ids) if is_up(snapshot.node(id)))
+    return list(islice(usable, IMAGE_NODES_MAX))

@@ -1,0 +1,239 @@
+"""The Volumes service: cluster volumes, and the backups, restores and moves of all volumes.
+
+The decisions are in manager/features/volumes. They are imported by the first call, since most clusters make none.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.changes import Plan
+from pyswarm.manager.store.kinds import YES, nodes_with_data
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
+from pyswarm.proto.v1 import volumes_pb2 as pb
+from pyswarm.proto.v1 import volumes_pb2_grpc
+
+log = get_logger(__name__)
+
+_Decide = Callable[[Snapshot, ManagedVolume], Plan]
+
+
+class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
+    def __init__(
+        self, *, store: Store, writer: Writer, consensus: Consensus, clock: Clock, entropy: Entropy, pools: PoolReports
+    ) -> None:
+        self._pools = pools
+        self._store = store
+        self._writer = writer
+        self._consensus = consensus
+        self._clock = clock
+        self._entropy = entropy
+
+    async def ListManagedVolumes(
+        self, request: pb.ListManagedVolumesRequest, context: Any
+    ) -> pb.ListManagedVolumesResponse:
+        await self._consensus.read_barrier()
+        snapshot = self._store.view
+        may_have_unrecorded = request.with_unrecorded and snapshot.count("home")
+        if not snapshot.count("volume") and not self._pools.by_node and not may_have_unrecorded:
+            return pb.ListManagedVolumesResponse()
+        # Thousands of volumes, each with its schedule, are too slow for the event loop.
+        return await asyncio.to_thread(list_volumes, snapshot, caller_rights(), request, self._clock.now(), self._pools)
+
+    async def CreateClusterVolume(self, request: pb.CreateClusterVolumeRequest, context: Any) -> pb.ManagedVolume:
+        from pyswarm.manager.features.volumes.cluster.requests import create, one_cluster_volume
+
+        name, options, labels, new_id = request.name, request.options, request.labels, self._entropy.new_id
+        version, plan = await self._write(
+            lambda snapshot: create(
+                snapshot, name, options=options, labels=labels, now=self._clock.now(), new_id=new_id
+            )
+        )
+        volume = plan.written(ManagedVolume, version) or one_cluster_volume(self._store.view, name)
+        return to_message(volume, pb.ManagedVolume)
+
+    async def UpdateClusterVolume(self, request: pb.UpdateClusterVolumeRequest, context: Any) -> pb.ManagedVolume:
+        from pyswarm.manager.features.volumes.cluster.requests import one_cluster_volume, update
+        from pyswarm.manager.features.volumes.cluster.space import check_new_limit
+
+        def decide(snapshot: Snapshot) -> Plan:
+            hint = " The options of a `local` volume cannot be changed, only its backups: --backup, --backup-schedule."
+            volume = one_cluster_volume(snapshot, request.name, hint=hint)
+            plan = update(snapshot, volume, request.options, version=request.version, now=self._clock.now())
+            check_new_limit(volume, request.options, self._pools)
+            return plan
+
+        return _written_volume(*await self._write(decide))
+
+    async def RemoveClusterVolume(
+        self, request: pb.RemoveClusterVolumeRequest, context: Any
+    ) -> pb.RemoveClusterVolumeResponse:
+        from pyswarm.manager.features.volumes.cluster.requests import one_cluster_volume, remove
+
+        await self._write(lambda snapshot: remove(snapshot, one_cluster_volume(snapshot, request.name)))
+        return pb.RemoveClusterVolumeResponse()
+
+    async def SnapshotVolume(self, request: pb.SnapshotVolumeRequest, context: Any) -> pb.VolumeOperation:
+        from pyswarm.manager.features.volumes.cluster.requests import take_snapshot
+
+        return await self._start(take_snapshot, request.volume, label=request.label)
+
+    async def FailoverVolume(self, request: pb.FailoverVolumeRequest, context: Any) -> pb.VolumeOperation:
+        from pyswarm.manager.features.volumes.cluster.requests import fail_over
+
+        return await self._start(fail_over, request.volume, pools=self._pools)
+
+    async def SetBackupPolicy(self, request: pb.SetBackupPolicyRequest, context: Any) -> pb.ManagedVolume:
+        from pyswarm.manager.features.volumes.requests import set_policy
+
+        fields = {field.name: value for field, value in request.ListFields() if field.name != "volume"}
+        return await self._change(
+            request.volume, lambda snapshot, volume: set_policy(snapshot, volume, fields, now=self._clock.now())
+        )
+
+    async def BackupVolume(self, request: pb.BackupVolumeRequest, context: Any) -> pb.VolumeOperation:
+        from pyswarm.manager.features.volumes.requests import back_up
+
+        return await self._start(back_up, request.volume, target=request.target, is_live=request.is_live)
+
+    async def VerifyVolume(self, request: pb.VerifyVolumeRequest, context: Any) -> pb.VolumeOperation:
+        from pyswarm.manager.features.volumes.requests import verify
+
+        return await self._start(verify, request.volume)
+
+    async def PlanVolumeRestore(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeRestorePlan:
+        from pyswarm.manager.features.volumes.lookup import one_volume
+        from pyswarm.manager.features.volumes.restore_request import restore, unchanged_volumes
+
+        await self._consensus.read_barrier()
+        snapshot, now = self._store.view, self._clock.now()
+        volume = one_volume(snapshot, request.volume.name, request.volume.node)
+        plan = restore(snapshot, volume, now=now, new_id=self._entropy.new_id, **_restore_options(request))
+        operation = plan.written(VolumeOperation, snapshot.version)
+        assert operation is not None
+        parts = to_message(operation, pb.VolumeOperation).volumes
+        return pb.VolumeRestorePlan(volumes=parts, unchanged=unchanged_volumes(snapshot, volume, operation))
+
+    async def RestoreVolume(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeOperation:
+        from pyswarm.manager.features.volumes.restore_request import restore
+
+        return await self._start(restore, request.volume, **_restore_options(request))
+
+    async def MoveVolume(self, request: pb.MoveVolumeRequest, context: Any) -> pb.VolumeOperation:
+        from pyswarm.manager.features.volumes.requests import move
+
+        return await self._start(move, request.volume, to_node=request.to_node)
+
+    async def DiscardVolumeCopy(self, request: pb.DiscardVolumeCopyRequest, context: Any) -> pb.ManagedVolume:
+        from pyswarm.manager.features.volumes.requests import discard
+
+        return await self._change(request.volume, lambda snapshot, volume: discard(snapshot, volume, request.id))
+
+    async def ForgetVolume(self, request: pb.ForgetVolumeRequest, context: Any) -> pb.ForgetVolumeResponse:
+        from pyswarm.manager.features.volumes.requests import forget
+
+        await self._commit(request.volume, forget)
+        return pb.ForgetVolumeResponse()
+
+    async def GetVolumeOperation(self, request: pb.VolumeOperationId, context: Any) -> pb.VolumeOperation:
+        from pyswarm.manager.features.volumes.requests import one_operation
+
+        await self._consensus.read_barrier()
+        return to_message(one_operation(self._store.view, request.id), pb.VolumeOperation)
+
+    async def CancelVolumeOperation(self, request: pb.VolumeOperationId, context: Any) -> pb.VolumeOperation:
+        from pyswarm.manager.features.volumes.requests import one_operation
+        from pyswarm.manager.features.volumes.transitions import cancel
+
+        async with self._writer.serialized():
+            version, plan = await self._writer.update(
+                lambda snapshot: cancel(snapshot, one_operation(snapshot, request.id), now=self._clock.now())
+            )
+        operation = plan.written(VolumeOperation, version) or one_operation(self._store.view, request.id)
+        return to_message(operation, pb.VolumeOperation)
+
+    async def _start(
+        self, plan_for: Callable[..., Plan], selector: pb.VolumeSelector, **options: object
+    ) -> pb.VolumeOperation:
+        def decide(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
+            return plan_for(snapshot, volume, now=self._clock.now(), new_id=self._entropy.new_id, **options)
+
+        version, plan = await self._commit(selector, decide)
+        operation = plan.written(VolumeOperation, version)
+        assert operation is not None
+        return to_message(operation, pb.VolumeOperation)
+
+    async def _change(self, selector: pb.VolumeSelector, decide: _Decide) -> pb.ManagedVolume:
+        return _written_volume(*await self._commit(selector, decide))
+
+    async def _commit(self, selector: pb.VolumeSelector, decide: _Decide) -> tuple[int, Plan]:
+        from pyswarm.manager.features.volumes.lookup import one_volume
+
+        return await self._write(lambda snapshot: decide(snapshot, one_volume(snapshot, selector.name, selector.node)))
+
+    async def _write(self, decide: Callable[[Snapshot], Plan]) -> tuple[int, Plan]:
+        # Whether a name is free on a destination depends on records that the plan does not write.
+        async with self._writer.serialized():
+            version, plan = await self._writer.update(decide)
+        log.info("volume request committed", why=plan.why)
+        return version, plan
+
+
+def _restore_options(request: pb.RestoreVolumeRequest) -> dict[str, Any]:
+    return {"id": request.id, "new_name": request.new_name, "to_node": request.to_node, "only": request.only}
+
+
+def _written_volume(version: int, plan: Plan) -> pb.ManagedVolume:
+    volume = plan.written(ManagedVolume, version)
+    assert volume is not None
+    return to_message(volume, pb.ManagedVolume)
+
+
+def list_volumes(
+    snapshot: Snapshot, rights: Rights, request: pb.ListManagedVolumesRequest, now: float, pools: PoolReports
+) -> pb.ListManagedVolumesResponse:
+    """Return the volumes that the caller may see, by name and node, with their unfinished operations (pure)."""
+    from pyswarm.manager.features.volumes.cluster.space import pool_status
+    from pyswarm.manager.features.volumes.cluster.status import cluster_status
+    from pyswarm.manager.features.volumes.data_sources import local_data_problem
+    from pyswarm.manager.features.volumes.health import backup_health
+    from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
+
+    response, users = pb.ListManagedVolumesResponse(), ClusterUsers(snapshot)
+    stored = snapshot.found_by(ManagedVolume, "volume", request.name) if request.name else snapshot.all(ManagedVolume)
+    unrecorded = unrecorded_volumes(snapshot) if request.with_unrecorded else []
+    stored = (*stored, *(volume for volume in unrecorded if request.name in ("", volume.name)))
+    volumes = [volume for volume in stored if rights.scope is None or rights.scope.has_volume(snapshot, volume.name)]
+    for volume in map(rights.redact, sorted(volumes, key=lambda v: (v.name, v.node_name, v.id))):
+        response.volumes.append(to_message(volume, pb.ManagedVolume))
+        if not request.with_backups:
+            del response.volumes[-1].backups[:-1]
+        health = response.health.add(**backup_health(snapshot, volume, now=now)._asdict())
+        if (problem := local_data_problem(snapshot, volume)) is not None:
+            health.problem.CopyFrom(pb.VolumeProblem(**problem._asdict()))
+        status = response.cluster_status.add()
+        if volume.cluster is not None:
+            status.CopyFrom(cluster_status(snapshot, volume, pools, users, now=now, with_causes=rights.scope is None))
+        if rights.scope is not None:
+            for names in (status.services, status.set):
+                names[:] = list(filter(rights.scope.has_name, names))
+    if not request.name:
+        node_ids = list(pools.by_node) if rights.scope is None else set().union(*map(nodes_with_data, volumes))
+        response.pools.extend(filter(None, (pool_status(snapshot, pools, id) for id in sorted(node_ids))))
+    ids = {volume.id for volume in volumes}
+    for operation in map(rights.redact, snapshot.found_by(VolumeOperation, "running", YES)):
+        if any(part.volume_id in ids for part in operation.volumes):
+            response.operations.append(to_message(operation, pb.VolumeOperation))
+    return response

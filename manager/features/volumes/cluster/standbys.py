@@ -1,0 +1,142 @@
+"""Choose and replace the standby node of each set of volumes, and choose the replica that a failover promotes (pure).
+
+A replaced standby keeps its snapshots until housekeeping.py finds that they are no longer needed.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
+from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.core.tasks.placement import is_lost, satisfies
+from pyswarm.manager.features.reboots.state import rebooting_node_ids
+from pyswarm.manager.features.volumes.cluster.jobs import standby_interval
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.state import (
+    cluster_of,
+    find_cluster_volume,
+    is_settled,
+    with_cluster,
+    with_standby,
+)
+from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
+from pyswarm.manager.features.volumes.schedule import RECORDS_PER_PLAN_MAX
+from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.states import Availability, NodeState
+from pyswarm.proto.model.volumes import ManagedVolume
+
+REPLACE_AFTER_SECONDS: Final = 300.0
+"""How long a standby may be down before it is replaced. Long enough that a reboot does not cause a full transfer."""
+
+
+def plan_standbys(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Plan:
+    nodes = ClusterNodes(snapshot)
+    chooser = _StandbyChooser(snapshot, nodes, pools, now)
+    changes: list[Update] = []
+    for volumes in _replicated_sets(snapshot, nodes.users):
+        if len(changes) >= RECORDS_PER_PLAN_MAX:
+            break
+        if not all(is_settled(snapshot, vol) for vol in volumes):
+            continue
+        node_id = chooser.choose(volumes) if standby_interval(volumes) else ""
+        group = min(vol.id for vol in volumes) if node_id else ""
+        for volume in volumes:
+            if (changed := with_cluster(with_standby(volume, node_id, now=now), standby_group=group)) != volume:
+                changes.append(Update(changed))
+    return Plan(tuple(changes), why="standbys follow the volumes' options and the nodes" if changes else "")
+
+
+def failover_node(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: PoolReports, *, now: float) -> str:
+    """Return the node that is up and has reported the newest snapshots of the whole set, or ""."""
+    volume, cluster = volumes[0], cluster_of(volumes[0])
+
+    def rank(node_id: str) -> tuple[int, float]:
+        age_seconds = pools.replica_age_seconds(volume, node_id, now=now)
+        return -pools.replica_epoch(volume, node_id), math.inf if age_seconds is None else age_seconds
+
+    node_ids = [id for id in (cluster.standby_node_id, *cluster.replica_node_ids) if not is_lost(snapshot.node(id))]
+    return min((id for id in node_ids if all(pools.replica_epoch(vol, id) for vol in volumes)), key=rank, default="")
+
+
+def cluster_set(snapshot: Snapshot, volume: ManagedVolume, users: ClusterUsers | None = None) -> list[ManagedVolume]:
+    """Return `volume`, followed by the other volumes of its set that are on the same node."""
+    others = (find_cluster_volume(snapshot, name) for name in (users or ClusterUsers(snapshot)).set_of(volume.name))
+    return [volume, *(vol for vol in others if vol and vol.id != volume.id and vol.node_id == volume.node_id)]
+
+
+def is_spread(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> bool:
+    """Whether the node differs from the primary in the `standby-spread` label. False if either lacks the label."""
+    label = cluster_options(cluster_of(volume).options).standby_spread.removeprefix("node.labels.")
+    nodes = filter(None, map(snapshot.node, (volume.node_id, node_id)))
+    return not label or len({node.spec.labels[label] for node in nodes if label in node.spec.labels}) == 2
+
+
+def _replicated_sets(snapshot: Snapshot, users: ClusterUsers) -> Iterator[list[ManagedVolume]]:
+    covered_ids: set[str] = set()
+    for volume in snapshot.all(ManagedVolume):
+        cluster = volume.cluster
+        if cluster and volume.id not in covered_ids and (cluster.standby_node_id or "standby" in cluster.options):
+            volumes = cluster_set(snapshot, volume, users)
+            covered_ids.update(vol.id for vol in volumes)
+            yield volumes
+
+
+class _StandbyChooser:
+    """Counts its own choices, so that one plan does not give all standbys to the same node."""
+
+    def __init__(self, snapshot: Snapshot, nodes: ClusterNodes, pools: PoolReports, now: float) -> None:
+        self._snapshot, self._nodes, self._pools, self._now = snapshot, nodes, pools, now
+        self._available_bytes = pools.available_bytes()
+        self._added: Counter[str] = Counter()
+
+    def choose(self, volumes: Sequence[ManagedVolume]) -> str:
+        """Return the id of the set's standby node. An unsuitable standby stays until there is a replacement."""
+        snapshot = self._snapshot
+        standbys = (snapshot.node(cluster_of(vol).standby_node_id) for vol in volumes)
+        current = next((node for node in standbys if node is not None and node.id != volumes[0].node_id), None)
+        if current is not None and self._can_keep_standby(volumes, current):
+            return current.id
+        replica_ids, size_bytes = cluster_of(volumes[0]).replica_node_ids, sum(map(self._size_bytes, volumes))
+
+        def rank(node: Node) -> tuple[bool, bool, int, str]:
+            load = len(snapshot.ids_by(ManagedVolume, "node", node.id)) + self._added[node.id]
+            return node.id not in replica_ids, bool(node.status.conditions), load, node.id
+
+        for node in sorted(snapshot.nodes(), key=rank):
+            has_room = node.id in replica_ids or self._available_bytes.get(node.id, size_bytes) >= size_bytes
+            if has_room and self._is_suitable(volumes, node) and not self._nodes.refusal(volumes, node):
+                self._added[node.id] += len(volumes)
+                if node.id in self._available_bytes:
+                    self._available_bytes[node.id] -= size_bytes
+                return node.id
+        return "" if current is None else current.id
+
+    def _can_keep_standby(self, volumes: Sequence[ManagedVolume], node: Node) -> bool:
+        if node.id in rebooting_node_ids(self._snapshot):
+            return True
+        if node.status.state is not NodeState.READY:
+            return self._now < max(node.status.changed_at, self._pools.since) + REPLACE_AFTER_SECONDS
+        return self._is_suitable(volumes, node)
+
+    def _is_suitable(self, volumes: Sequence[ManagedVolume], node: Node) -> bool:
+        """Check only permanent conditions. A standby is not replaced because its node is busy or paused for a while."""
+        specs = (user.service.spec for user in self._nodes.active_users(volumes))
+        primary_id, pool = volumes[0].node_id, self._pools.by_node.get(node.id)
+        return (
+            node.id != primary_id
+            and CLUSTER_VOLUMES in node.description.features
+            and (pool is None or not pool.error)
+            and all(is_spread(self._snapshot, vol, node.id) for vol in volumes)
+            and node.spec.availability is not Availability.DRAIN
+            and all(satisfies(node, spec.task_template.placement.constraints) for spec in specs)
+        )
+
+    def _size_bytes(self, volume: ManagedVolume) -> int:
+        entry = self._pools.entry(volume, volume.node_id)
+        used_bytes = 0 if entry is None else entry.used_bytes + entry.snapshot_bytes
+        return max(used_bytes, cluster_options(cluster_of(volume).options).required_bytes)

@@ -1,0 +1,233 @@
+"""The volume jobs that a node has to do, derived from the store alone (pure).
+
+Jobs come from unfinished operations, and from the cleanup that volume records list: volumes to unseal, and copies to
+retire or to discard. A move seals a volume on its source node so that no task can write to it there. A job's id
+contains its attempt number, because an agent runs each id only once. results.py applies the results.
+"""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from pyswarm.common.rules.agent_features import VOLUME_JOBS
+from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.features.volumes.cluster.jobs import (
+    PoolJob,
+    operation_actions,
+    pool_job_message,
+    pool_jobs,
+    pool_volume,
+    standby_jobs,
+)
+from pyswarm.manager.features.volumes.cluster.state import is_cluster_operation
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.volumes import (
+    BackupTarget,
+    CopyState,
+    ManagedVolume,
+    OperationKind,
+    OperationPhase,
+    OperationVolume,
+    VolumeCopy,
+    VolumeOperation,
+)
+from pyswarm.proto.v1 import volume_jobs_pb2 as pb
+
+MANUAL_BACKUP: Final = "manual"
+"""The `reason` of a backup that a user requested. It does not cause other backups to expire."""
+
+_COPY_ACTIONS: Final = {CopyState.RETIRING: pb.VolumeJob.RETIRE, CopyState.DISCARDING: pb.VolumeJob.DISCARD}
+
+
+class OperationJob(NamedTuple):
+    id: str
+    action: "pb.VolumeJob.Action.ValueType"
+    operation: VolumeOperation
+
+
+class CleanupJob(NamedTuple):
+    """A job that retires or discards `copy`. Without one, it unseals the volume (ACTIVATE for a cluster volume)."""
+
+    id: str
+    action: "pb.VolumeJob.Action.ValueType"
+    volume: ManagedVolume
+    copy: VolumeCopy | None
+
+
+def jobs_on(snapshot: Snapshot, node_id: str) -> tuple[pb.VolumeJob, ...]:
+    """Return the node's jobs as they are sent to it, with credentials and passwords."""
+    return (*(_message(snapshot, job) for job in assigned_jobs(snapshot, node_id)), *standby_jobs(snapshot, node_id))
+
+
+def assigned_jobs(snapshot: Snapshot, node_id: str) -> Iterator[OperationJob | CleanupJob | PoolJob]:
+    """Yield the node's jobs that are expected to report a result, which is all except the standby jobs."""
+    operations = snapshot.found_by(VolumeOperation, "node", node_id)
+    for operation in operations:
+        if operation.retry.not_before or target_problem(snapshot, operation):
+            continue
+        is_cluster = is_cluster_operation(snapshot, operation)
+        actions = operation_actions(operation, node_id) if is_cluster else [_action_on(operation, node_id)]
+        for action in filter(None, actions):
+            yield OperationJob(_job_id(operation.id, action, operation.retry.attempt), action, operation)
+    # The source keeps its data under the volume's name until the operation has succeeded, to allow a rollback.
+    awaited_copy_ids = {part.old_copy_id for operation in operations for part in operation.volumes}
+    # While a volume is being activated, its record names the destination, but its seal is on the source.
+    activating = [operation for operation in operations if operation.phase is OperationPhase.ACTIVATING]
+    activating_ids = {part.volume_id for operation in activating for part in operation.volumes}
+    for volume in snapshot.found_by(ManagedVolume, "node", node_id):
+        if (cluster := volume.cluster) is not None:
+            yield from pool_jobs(snapshot, volume, node_id)
+            if cluster.is_removing:
+                continue
+        has_seal = volume.sealed_by and volume.node_id == node_id and volume.id not in activating_ids
+        if has_seal and not volume.unseal_retry.not_before and (cluster is None or not cluster.conflict):
+            id = _job_id(f"{volume.sealed_by}.{volume.id}", pb.VolumeJob.UNSEAL, volume.unseal_retry.attempt)
+            yield CleanupJob(id, pb.VolumeJob.UNSEAL if cluster is None else pb.VolumeJob.ACTIVATE, volume, None)
+        for copy in volume.copies:
+            if copy.state not in _COPY_ACTIONS or copy.node_id != node_id or copy.retry.not_before:
+                continue
+            action, is_name_in_use = _COPY_ACTIONS[copy.state], cluster is None and volume.node_id == node_id
+            if action == pb.VolumeJob.RETIRE and (copy.id in awaited_copy_ids or is_name_in_use):
+                continue
+            # A snapshot has the same id in every volume of its set, and keeps it when it becomes a retained copy.
+            owner_id = copy.id if cluster is None else f"{copy.id}.{volume.id}"
+            job = CleanupJob(_job_id(owner_id, action, copy.retry.attempt), action, volume, copy)
+            # Add the retained copy's id, so that an earlier job, which did not look for it, cannot report it missing.
+            yield job._replace(id=f"{job.id}.{retained.id}") if (retained := copy_to_confirm(job)) else job
+
+
+def target_problem(snapshot: Snapshot, operation: VolumeOperation) -> tuple[str, str] | None:
+    """Return the error and the remedy if the operation needs its backup target now, and cannot use it."""
+    if not _needs_target(operation):
+        return None
+    # Imported lazily, because most clusters have no backup target.
+    from pyswarm.common.restic.repository import parse_credentials
+
+    name = operation.target
+    target = snapshot.find(BackupTarget, name)
+    if target is None:
+        return f"backup target {name} was removed", "List the targets with `pyswarm volume target ls`."
+    if target.is_paused and operation.kind is not OperationKind.RESTORE:
+        return f"backup target {name} is paused", f"Resume it with `pyswarm volume target resume {name}`."
+    if not target.credentials_secret:
+        return None
+    subject = f"secret {target.credentials_secret}, which has the credentials of backup target {name},"
+    secret = newest_secret(snapshot, target.credentials_secret)
+    if secret is None:
+        return f"{subject} does not exist", "Create it again with `pyswarm secret create`."
+    try:
+        parse_credentials(secret.spec.data)
+    except SwarmError as error:
+        return f"{subject} is invalid: {error.message}", error.remedy
+    return None
+
+
+def replaced_copy_id(operation: VolumeOperation, volume: OperationVolume) -> str:
+    """Return the copy id that existing data of the same name on the destination gets when the new copy is activated."""
+    is_in_place = operation.source_node_id == operation.destination_node_id
+    return volume.old_copy_id if is_in_place else volume.displaced_copy_id
+
+
+def copy_to_confirm(job: CleanupJob) -> VolumeCopy | None:
+    """Return the retained copy that was recorded in the same write as the one that a DISCARD job deletes.
+
+    An interrupted restore records such a pair without knowing whether the retained one exists. The job looks for it.
+    """
+    if job.copy is None or job.action != pb.VolumeJob.DISCARD or job.volume.cluster is not None:
+        return None
+    key = (CopyState.RETAINED, job.copy.node_id, job.copy.created_at)
+    return next((copy for copy in job.volume.copies if (copy.state, copy.node_id, copy.created_at) == key), None)
+
+
+def can_run_jobs(snapshot: Snapshot, node_id: str) -> bool:
+    node = snapshot.node(node_id)
+    return node is not None and VOLUME_JOBS in node.description.features
+
+
+def _needs_target(operation: VolumeOperation) -> bool:
+    phase = OperationPhase.FETCHING if operation.kind is OperationKind.RESTORE else OperationPhase.RUNNING
+    return bool(operation.target) and operation.phase is phase
+
+
+def _action_on(operation: VolumeOperation, node_id: str) -> "pb.VolumeJob.Action.ValueType | None":
+    is_source, is_destination = node_id == operation.source_node_id, node_id == operation.destination_node_id
+    match operation.phase:
+        case OperationPhase.RUNNING if is_source:
+            return pb.VolumeJob.BACKUP if operation.kind is OperationKind.BACKUP else pb.VolumeJob.VERIFY
+        case OperationPhase.FETCHING if is_destination:
+            return pb.VolumeJob.FETCH
+        case OperationPhase.SEALING if is_source:
+            return pb.VolumeJob.SEAL
+        case OperationPhase.COPYING:
+            return pb.VolumeJob.SERVE if is_source else pb.VolumeJob.RECEIVE
+        case OperationPhase.ACTIVATING if is_destination:
+            return pb.VolumeJob.ACTIVATE
+    return None
+
+
+def _job_id(owner_id: str, action: "pb.VolumeJob.Action.ValueType", attempt: int) -> str:
+    return f"{owner_id}.{pb.VolumeJob.Action.Name(action).lower()}.{attempt}"
+
+
+def _message(snapshot: Snapshot, job: OperationJob | CleanupJob | PoolJob) -> pb.VolumeJob:
+    if isinstance(job, PoolJob):
+        return pool_job_message(job)
+    return _cleanup_message(job) if isinstance(job, CleanupJob) else _operation_message(snapshot, job)
+
+
+def _cleanup_message(job: CleanupJob) -> pb.VolumeJob:
+    message = pb.VolumeJob(id=job.id, action=job.action, operation_id="" if job.copy else job.volume.sealed_by)
+    entry = message.volumes.add(name=job.volume.name, copy_id=job.copy.id if job.copy else "")
+    if (retained := copy_to_confirm(job)) is not None:
+        entry.replaced_copy_id = retained.id
+    if job.volume.cluster is not None:
+        entry.copy_id = entry.copy_id or job.volume.cluster.copy_id
+        entry.pool.CopyFrom(pool_volume(job.volume))
+    return message
+
+
+def _operation_message(snapshot: Snapshot, job: OperationJob) -> pb.VolumeJob:
+    operation, action = job.operation, job.action
+    message = pb.VolumeJob(id=job.id, operation_id=operation.id, action=action, is_live=operation.is_live)
+    for volume in operation.volumes:
+        entry = message.volumes.add(name=volume.name, copy_id=volume.new_copy_id)
+        if action == pb.VolumeJob.SEAL:
+            entry.copy_id = volume.old_copy_id
+        elif action == pb.VolumeJob.ACTIVATE:
+            entry.replaced_copy_id = replaced_copy_id(operation, volume)
+        elif action == pb.VolumeJob.FETCH and not operation.target:
+            entry.source_copy_id = volume.backup_id
+        if (record := snapshot.find(ManagedVolume, volume.volume_id)) is not None and record.cluster is not None:
+            entry.pool.CopyFrom(pool_volume(record))
+            entry.pool.source_volume_id, entry.pool.is_conversion = volume.source_volume_id, volume.is_conversion
+            if action == pb.VolumeJob.PROMOTE:
+                entry.pool.epoch = max(record.cluster.epoch, record.cluster.highest_epoch)
+    if action == pb.VolumeJob.PRECOPY:
+        message.images.extend(operation.images)
+    if action in (pb.VolumeJob.SERVE, pb.VolumeJob.RECEIVE, pb.VolumeJob.PRECOPY, pb.VolumeJob.COMPARE):
+        is_source = action == pb.VolumeJob.SERVE
+        message.peer_node_id = operation.destination_node_id if is_source else operation.source_node_id
+        if (peer := snapshot.node(message.peer_node_id)) is not None:
+            message.peer_address = peer.status.addr
+    if _needs_target(operation):
+        _add_repositories(snapshot, operation, message)
+    return message
+
+
+def _add_repositories(snapshot: Snapshot, operation: VolumeOperation, message: pb.VolumeJob) -> None:
+    from pyswarm.common.restic.repository import parse_credentials, repository_password, volume_repository
+    from pyswarm.common.restic.retention import DEFAULT_KEEP
+
+    target = snapshot.find(BackupTarget, operation.target)
+    assert target is not None, "without its target the operation has no job"
+    message.target_name, message.target_url = target.id, target.url
+    if target.credentials_secret and (secret := newest_secret(snapshot, target.credentials_secret)) is not None:
+        message.credentials.update(parse_credentials(secret.spec.data))
+    for volume, entry in zip(operation.volumes, message.volumes, strict=True):
+        entry.repository = volume.repository or volume_repository(volume.name, volume.volume_id)
+        entry.password = repository_password(target.key, entry.repository)
+        entry.backup_id = volume.backup_id
+        record = snapshot.find(ManagedVolume, volume.volume_id)
+        is_scheduled = operation.kind is OperationKind.BACKUP and operation.reason != MANUAL_BACKUP
+        if is_scheduled and record is not None and record.policy.target == target.id:
+            entry.retention = record.policy.keep or DEFAULT_KEEP

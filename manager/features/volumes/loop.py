@@ -1,0 +1,151 @@
+"""The leader's loop for volumes: it commits the decisions of transitions.py, schedule.py and the planners.
+
+All timers follow from the store, so a new leader continues where the last one stopped. The loop does not watch
+tasks. In a cluster without volume records or backup targets, it is idle until the first one is created.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from pyswarm.common.clock import Clock, JumpDetector
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.store.changes import Plan
+from pyswarm.manager.store.conflict import Conflict
+from pyswarm.manager.store.kinds import Kind
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import FailedPrecondition, Unavailable
+from pyswarm.proto.model.volumes import ManagedVolume
+
+log = get_logger(__name__)
+
+KINDS: Final[tuple[Kind, ...]] = ("target", "volume", "operation")
+
+NODE_POLL_SECONDS: Final = 1.0
+"""How often the nodes of unfinished operations are checked."""
+
+HOUSEKEEPING_SECONDS: Final = 5.0
+"""How often all volumes are checked. Polling also notices services' labels, removed nodes and a changed clock."""
+
+LOG_INTERVAL_SECONDS: Final = 60.0
+"""How often an unexpected error is logged while it lasts."""
+
+_Decide = Callable[..., Plan]
+"""A function that takes a snapshot and `now`, and returns a plan."""
+
+
+async def drive_volumes(store: Store, writer: Writer, clock: Clock, entropy: Entropy, pools: PoolReports) -> None:
+    """Run until cancelled."""
+    pools.reset(now=clock.now())
+    loop = _VolumeLoop(store, writer, clock, entropy, pools)
+    while True:
+        snapshot, commits = store.view_and_watch(KINDS)
+        with commits, suppress(Overrun):
+            is_in_use = any(map(snapshot.count, KINDS))
+            delay_seconds = await loop.run_once() if is_in_use else None
+            with suppress(TimeoutError):
+                async with asyncio.timeout(delay_seconds):
+                    await anext(commits)
+
+
+class _VolumeLoop:
+    def __init__(self, store: Store, writer: Writer, clock: Clock, entropy: Entropy, pools: PoolReports) -> None:
+        self._pools = pools
+        self._store, self._writer, self._clock, self._entropy = store, writer, clock, entropy
+        self._started_at = self._housekeeping_at = self._moves_at = self._next_log_at = clock.monotonic()
+        self._jumps = JumpDetector(clock)
+        self._standby_options: dict[str, str] = {}
+
+    async def run_once(self) -> float:
+        """Commit the decisions that are due, and return the seconds until the next check."""
+        from pyswarm.manager.features.volumes.transitions import advance, unfinished_operations
+
+        clock = self._clock
+        if self._jumps.has_jumped():
+            self._started_at = clock.monotonic()  # stored timestamps no longer show how long a node has been down
+            self._pools.reset(now=clock.now())
+        standby_options = _standby_options(self._store.view)
+        if clock.monotonic() >= self._housekeeping_at or standby_options != self._standby_options:
+            self._standby_options = standby_options
+            delays = [await self._commit(decide) for decide in self._housekeeping(self._store.view)]
+            self._housekeeping_at = clock.monotonic() + min(HOUSEKEEPING_SECONDS, *delays)
+        delays = [self._housekeeping_at - clock.monotonic()]
+        leading_since = clock.now() - (clock.monotonic() - self._started_at)
+        for operation in unfinished_operations(self._store.view):
+            decide = partial(advance, operation_id=operation.id, leading_since=leading_since)
+            delays += [NODE_POLL_SECONDS, await self._commit(decide)]
+        if any(volume.cluster is not None for volume in self._store.view.all(ManagedVolume)):
+            delays.append(await self._place())
+        return max(0.0, min(delays))
+
+    async def _place(self) -> float:
+        """Start the creation and the automatic moves of cluster volumes."""
+        from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
+        from pyswarm.manager.features.volumes.provisioning import plan_provisioning
+
+        inputs: dict[str, Any] = {
+            "new_id": self._entropy.new_id,
+            "available_bytes": self._pools.available_bytes(),
+            "used_bytes": self._pools.used_bytes(self._store.view),
+        }
+        delay_seconds = await self._commit(partial(plan_provisioning, pools=self._pools, **inputs))
+        if self._clock.monotonic() >= self._moves_at:
+            decide = partial(plan_automatic_moves, **inputs)
+            self._moves_at = min(NODE_POLL_SECONDS, await self._commit(decide)) + self._clock.monotonic()
+        return min(delay_seconds, self._moves_at - self._clock.monotonic())
+
+    def _housekeeping(self, snapshot: Snapshot) -> Iterator[_Decide]:
+        from pyswarm.manager.features.volumes.cluster.housekeeping import maintain_volume
+        from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
+        from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
+        from pyswarm.manager.features.volumes.schedule import plan_schedule
+        from pyswarm.manager.features.volumes.transitions import clean_up_volume, prune_operations
+
+        yield partial(plan_schedule, new_id=self._entropy.new_id)
+        yield partial(plan_snapshots, new_id=self._entropy.new_id)
+        yield prune_operations
+        yield partial(plan_standbys, pools=self._pools)
+        for volume in snapshot.all(ManagedVolume):
+            if volume.copies or volume.sealed_by:
+                yield partial(clean_up_volume, volume_id=volume.id)
+            if volume.cluster is not None:
+                yield partial(maintain_volume, volume_id=volume.id, pools=self._pools)
+
+    async def _commit(self, decide: _Decide) -> float:
+        """Write the decision's changes, if it has any, and return the seconds until it should be made again."""
+        await asyncio.sleep(0)
+        try:
+            return await self._decide_and_write(decide)
+        except Exception:
+            # Raising would stop all scheduling, on every later leader too. Continue with the other volumes.
+            if self._clock.monotonic() >= self._next_log_at:
+                self._next_log_at = self._clock.monotonic() + LOG_INTERVAL_SECONDS
+                log.exception("failed to make or write a decision about volumes; retrying", decision=decide)
+            return HOUSEKEEPING_SECONDS
+
+    async def _decide_and_write(self, decide: _Decide) -> float:
+        now = self._clock.now()
+        plan = decide(self._store.view, now=now)
+        if not plan.changes:
+            return HOUSEKEEPING_SECONDS if plan.recheck_at is None else max(0.02, plan.recheck_at - now)
+        try:
+            async with self._writer.serialized():
+                _, plan = await self._writer.update(lambda snapshot: decide(snapshot, now=self._clock.now()))
+        except (FailedPrecondition, Unavailable, Conflict) as error:
+            log.warning("failed to write a decision about volumes; retrying", why=plan.why, reason=error.message)
+            return NODE_POLL_SECONDS
+        if plan.changes:
+            log.info("decided", subject="volumes", changes=len(plan.changes), why=plan.why)
+        return 0.0
+
+
+def _standby_options(snapshot: Snapshot) -> dict[str, str]:
+    """Return the `standby` options by volume id. A change triggers housekeeping at once."""
+    volumes = snapshot.all(ManagedVolume)
+    return {vol.id: option for vol in volumes if vol.cluster and (option := vol.cluster.options.get("standby"))}

@@ -1,0 +1,106 @@
+"""Keep the volumes' backup policies equal to the labels in the services that mount them (pure).
+
+A policy that `volume update` has set takes precedence. If the labels of two services differ, the service whose name
+sorts first decides.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.specs.backup_labels import backup_label_problems, labelled_mounts, policy_of
+from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.core.scheduler.volume_holds import volumes_on_node
+from pyswarm.manager.core.scheduler.volume_locations import has_run, name_on_node
+from pyswarm.manager.core.scheduler.volume_relocation import data_node, placed_at, relocation_of
+from pyswarm.manager.features.volumes.records import (
+    create_or_update,
+    find_record,
+    operation_on,
+    record_for,
+    with_current_node,
+)
+from pyswarm.manager.features.volumes.sets import nodes_with_volume
+from pyswarm.manager.store.changes import Change, Delete, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.volumes import BackupPolicy, BackupStatus, ManagedVolume
+
+
+class LabelledVolume(NamedTuple):
+    """`node_ids` are the nodes on which a task of a service with the labels has run with the volume."""
+
+    policy: BackupPolicy
+    node_ids: set[str]
+
+
+def labelled_volumes(snapshot: Snapshot) -> dict[str, LabelledVolume]:
+    """Return the volumes that services label for backups, by name."""
+    services = [service for service in snapshot.services() if labelled_mounts(service.spec.task_template)]
+    volumes: dict[str, LabelledVolume] = {}
+    for service in sorted(services, key=lambda service: service.spec.name):
+        for name, policy, node_id in _labelled_uses(snapshot, service):
+            volume = volumes.setdefault(name, LabelledVolume(policy, set()))
+            if node_id:
+                volume.node_ids.add(node_id)
+    return volumes
+
+
+def _labelled_uses(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, BackupPolicy, str]]:
+    """Yield a volume's name and policy, with the id of a node that has it, or "" if no task shows where it is."""
+    for mount in labelled_mounts(service.spec.task_template):
+        if any(backup_label_problems(mount)):
+            continue  # an older version stored these labels without validation
+        policy = policy_of(mount)
+        yield expand_placeholders(mount.source, slot_values(service.spec.name)), policy, ""
+        for task in snapshot.tasks_of_service(service.id):
+            if task.desired_state >= TaskState.REMOVE:
+                continue
+            node, revision = data_node(snapshot, task.node_id), snapshot.revision_of(task)
+            name = name_on_node(expand_placeholders(mount.source, slot_values(service.spec.name, task.slot)), node)
+            has_data = (
+                has_run(task)
+                and revision is not None
+                and name in volumes_on_node(revision, task.slot, node)
+                and relocation_of(snapshot, name, task.node_id, used_at=placed_at(task)) is None
+            )
+            yield name, policy, node.id if node is not None and has_data else ""
+
+
+def policy_changes(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], *, now: float) -> Iterator[Change]:
+    """Yield the changes that make the records follow the labels."""
+    for stored in snapshot.all(ManagedVolume):
+        volume = with_current_node(snapshot, stored)
+        # A volume that is being converted still has its labels' policy, until provisioning.py derives the new one.
+        is_local = volume.cluster is None
+        follows_labels = is_local and (volume.policy.is_from_labels or not volume.policy.target)
+        if volume.name in labelled and follows_labels:
+            volume = with_policy(volume, labelled[volume.name].policy, now=now)
+        elif is_local and volume.policy.is_from_labels:
+            volume = with_policy(volume, BackupPolicy(), now=now)
+            if _has_no_history(volume) and operation_on(snapshot, volume.name, volume.node_id) is None:
+                yield Delete("volume", volume.id, volume.version)
+                continue
+        if volume != stored:
+            yield Update(volume)
+    for name, (policy, node_ids) in labelled.items():
+        unrecorded = {id for id in node_ids if find_record(snapshot, name, id) is None}
+        # The task history also covers nodes that the slot has since left, so check where the volume is now.
+        for node_id in sorted(unrecorded and unrecorded.intersection(nodes_with_volume(snapshot, name))):
+            if operation_on(snapshot, name, node_id) is None:
+                yield create_or_update(snapshot, with_policy(record_for(snapshot, name, node_id), policy, now=now))
+
+
+def with_policy(volume: ManagedVolume, policy: BackupPolicy, *, now: float) -> ManagedVolume:
+    """Return the record with a new policy. If the target changes, a backup is due soon and old errors are cleared."""
+    if policy.target == volume.policy.target:
+        return replace(volume, policy=policy)
+    status = BackupStatus(volume.status.attempted_at, volume.status.succeeded_at)
+    return replace(volume, policy=policy, policy_since=now, status=status, verify_error="")
+
+
+def _has_no_history(volume: ManagedVolume) -> bool:
+    return not (volume.backups or volume.copies or volume.relocated_at or volume.sealed_by)

@@ -1,0 +1,187 @@
+"""Give new cluster volumes a node once a task waits for them, and start their creation or conversion (pure).
+
+Their records come from `volume create` or from a service's write (operations/cluster_volumes.py).
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.core.operations.cluster_volumes import named_mounts, withdraw_conversion
+from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers, VolumeUser, failed_operations, is_created
+from pyswarm.manager.core.scheduler.volume_locations import has_run, local_volumes
+from pyswarm.manager.features.volumes.cluster.builders import start_create, with_options
+from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
+from pyswarm.manager.features.volumes.cluster.state import cluster_of, current_operation, is_new, with_cluster
+from pyswarm.manager.features.volumes.cluster_nodes import NO_SIZES, ClusterNodes, retry_at
+from pyswarm.manager.store.changes import Change, Delete, Plan, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, VolumeHome
+from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.states import NodeState, TaskState
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
+
+SETS_PER_PLAN: Final = 16
+"""The maximum number of sets in one plan, since each is compared with all nodes. The next plan takes the rest."""
+
+FIRST_TASK_SECONDS: Final = 1.0
+FIRST_TASK_POLL_SECONDS: Final = 0.05
+"""A service's first task is written just after its volumes, and the leader's volume loop does not watch tasks."""
+
+AFTER_RESTORE_SECONDS: Final = 600.0
+"""After the managers are restored, how long the creation of volumes waits for nodes that are connecting."""
+
+
+def plan_provisioning(
+    snapshot: Snapshot,
+    *,
+    now: float,
+    new_id: Callable[[], str],
+    available_bytes: Mapping[str, int] = NO_SIZES,
+    used_bytes: Mapping[str, int] = NO_SIZES,
+    pools: PoolReports | None = None,
+) -> Plan:
+    """Plan the creation of new volumes. A dry run passes no `pools`, and leaves the stored holds as they are."""
+    if changes := (*_policy_changes(snapshot, now), *_remove_converted_locations(snapshot)):
+        return Plan(changes, why="cluster volumes were configured or converted")
+    new = {volume.name: volume for volume in snapshot.all(ManagedVolume) if is_new(volume)}
+    if not new:
+        return Plan()
+    if pools is not None and (changes := tuple(creation_delay_changes(snapshot, new.values(), pools, now=now))):
+        return Plan(changes, why="new cluster volumes begin or cease to wait for the nodes' pool reports")
+    nodes = ClusterNodes(snapshot, available_bytes=available_bytes, used_bytes=used_bytes)
+    if changes := tuple(_rolled_back_conversions(snapshot, new, nodes.users)):
+        return Plan(changes, why="services mount volumes as `local` again, which were to be converted")
+    failures_by_id = failed_operations(snapshot, OperationKind.CREATE)
+    is_recent = any(0 <= now - volume.updated_at < FIRST_TASK_SECONDS for volume in new.values())
+    plan, started = Plan(recheck_at=now + FIRST_TASK_POLL_SECONDS if is_recent else None), 0
+    for name in sorted(new):
+        if name not in new or started == SETS_PER_PLAN:
+            continue
+        whole_set = nodes.records_of_set(name)
+        volumes = [new.pop(vol.name) for vol in whole_set if vol.name in new]
+        users = nodes.active_users(volumes)
+        is_busy = any(snapshot.ids_by(VolumeOperation, "volume", vol.name) for vol in whole_set)
+        if is_busy or any(map(is_held, whole_set)) or not any(map(_is_waiting, users)):
+            continue
+        failures = failures_by_id.get(volumes[0].id, [])
+        if (due_at := retry_at(failures, now=now)) > now:
+            plan += Plan(recheck_at=due_at)
+        elif (node := _node_for(snapshot, nodes, whole_set, failures)) is not None:
+            nodes.reserve(volumes, node)
+            converted = [vol.name for vol in volumes if vol.node_id and _must_have_data(snapshot, vol, users)]
+            creation = start_create(snapshot, volumes, node, now, new_id, converted=converted)
+            plan += Plan(tuple(creation), why=f"cluster volume {name} is created")
+            started += 1
+    return plan
+
+
+def _is_waiting(user: VolumeUser) -> bool:
+    """Whether a task waits for its volumes. One that fits on no node is left to the scheduler, which is cheaper."""
+    current = (task for task in user.tasks if task.spec_version == user.service.spec_version)
+    pending = (task for task in current if task.state is TaskState.PENDING)
+    return any(task_reason(task.status).code != ReasonCode.NO_SUITABLE_NODE for task in pending)
+
+
+def _node_for(
+    snapshot: Snapshot, nodes: ClusterNodes, whole_set: Sequence[ManagedVolume], failures: Sequence[VolumeOperation]
+) -> Node | None:
+    """Choose the node for new volumes. If their set has data on a node, use that one, even if it is drained."""
+    node_ids = {volume.node_id for volume in whole_set if volume.node_id}
+    if not node_ids:
+        return nodes.choose(whole_set, failures=failures)
+    node = snapshot.node(min(node_ids))
+    if node is None or len(node_ids) > 1 or nodes.storage_refusal(list(filter(is_new, whole_set)), node):
+        return None
+    return node
+
+
+def _must_have_data(snapshot: Snapshot, volume: ManagedVolume, users: Sequence[VolumeUser]) -> bool:
+    """Whether a missing `local` volume is an error. A removed service's volume may have been deleted on purpose."""
+    return bool(volume.backups) or any(
+        volume.name in local_volumes(revision.task_template, revision.service_name, task.slot)
+        for user in users
+        for task in snapshot.tasks_of_service(user.service.id)
+        if has_run(task) and (revision := snapshot.revision_of(task)) is not None
+    )
+
+
+def _policy_changes(snapshot: Snapshot, now: float) -> Iterator[Change]:
+    """Apply changed options to backup policies and sizes. Writing a service cannot do this, as it has no clock."""
+    for volume in snapshot.all(ManagedVolume):
+        if volume.cluster is None or volume.cluster.is_removing:
+            continue
+        if (configured := with_options(volume, volume.cluster.options, now)) != volume:
+            yield Update(configured)
+
+
+def _rolled_back_conversions(
+    snapshot: Snapshot, new: Mapping[str, ManagedVolume], users: ClusterUsers
+) -> Iterator[Change]:
+    """Cancel conversions that an automatic rollback left pending, because such a volume gets no backups."""
+    changes = {name: change for name in new if (change := withdraw_conversion(snapshot, new[name], users)) is not None}
+    for service in snapshot.services() if changes else ():
+        for name, _ in named_mounts(snapshot, service):
+            if name in changes:
+                yield changes.pop(name)
+
+
+def _remove_converted_locations(snapshot: Snapshot) -> Iterator[Change]:
+    """Forget where converted volumes had their directories, which are outdated now."""
+    names = {volume.name for volume in snapshot.all(ManagedVolume) if is_created(volume)}
+    homes = {home.id: home for name in sorted(names) for home in snapshot.found_by(VolumeHome, "volume", name)}
+    for home in homes.values():
+        service_name, _, slot = home.id.rpartition(".")
+        service, values = snapshot.service_by_name(service_name), slot_values(service_name, int(slot))
+        # If its service still mounts the volume as `local`, the orchestrator would record it again.
+        mounted = {} if service is None else local_volumes(service.spec.task_template, service_name, int(slot))
+        expanded = ((source, expand_placeholders(source, values)) for source in home.volumes)
+        remaining = tuple(source for source, name in expanded if name not in names or name in mounted)
+        if remaining != home.volumes:
+            yield Update(replace(home, volumes=remaining)) if remaining else Delete("home", home.id, home.version)
+
+
+def is_held(volume: ManagedVolume) -> bool:
+    cluster = cluster_of(volume)
+    return bool(cluster.awaited_node_id or cluster.awaits_reports or cluster.conflict)
+
+
+def creation_delay_changes(
+    snapshot: Snapshot, new_volumes: Iterable[ManagedVolume], pools: PoolReports, *, now: float
+) -> Iterator[Change]:
+    """Delay the creation of a volume while a node may have an earlier volume of that name that the store lacks.
+
+    These holds are stored, so that they survive a change of leader and the scheduler can show them.
+    cluster/reconcile.py records the volumes that nodes report.
+    """
+    restored_at = 0.0 if snapshot.cluster is None else snapshot.cluster.restored_at
+    is_just_restored = restored_at > 0 and abs(now - restored_at) < AFTER_RESTORE_SECONDS
+    awaits_reports = is_just_restored and any(_may_report_soon(node, pools, now) for node in snapshot.nodes())
+    for volume in new_volumes:
+        node_id = _awaited_node(snapshot, volume, pools)
+        changed = with_cluster(volume, awaited_node_id=node_id, awaits_reports=awaits_reports)
+        if changed != volume and current_operation(snapshot, volume) is None:
+            yield Update(changed)
+
+
+def _may_report_soon(node: Node, pools: PoolReports, now: float) -> bool:
+    """Whether a node's first report may still come. Nodes without a pool send none, so the wait is limited."""
+    if node.id in pools.by_node:
+        return False
+    if node.status.state is NodeState.READY and CLUSTER_VOLUMES in node.description.features:
+        return now < max(node.status.changed_at, pools.since) + GRACE_SECONDS
+    return node.status.state is NodeState.UNKNOWN
+
+
+def _awaited_node(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> str:
+    if earlier := pools.earlier_volumes(snapshot, volume):
+        return min(earlier)
+    node_id = cluster_of(volume).awaited_node_id
+    pool = pools.by_node.get(node_id)
+    has_reported_since = pool is not None and pool.version >= volume.version
+    return "" if has_reported_since or snapshot.node(node_id) is None else node_id

@@ -1,0 +1,241 @@
+"""Plan a request to restore a volume or its set, and choose the node (pure). restore_origins.py finds the data."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.values.volume_name import check_volume_name
+from pyswarm.manager.api.selection import one_node
+from pyswarm.manager.core.scheduler.volume_holds import volumes_on_node
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.volumes import lookup
+from pyswarm.manager.features.volumes.cluster.builders import new_cluster_volume, replacing_operation
+from pyswarm.manager.features.volumes.cluster.state import (
+    cluster_of,
+    find_cluster_volume,
+    is_healthy,
+)
+from pyswarm.manager.features.volumes.data_sources import (
+    SourceKind,
+    data_sources,
+    is_unusable,
+    newer_sources,
+    recovery_remedy,
+)
+from pyswarm.manager.features.volumes.records import new_operation, operation_volume, start_changes
+from pyswarm.manager.features.volumes.restore_origins import Origin, find_origin, matching_ids, volumes_to_restore
+from pyswarm.manager.features.volumes.sets import (
+    choose_destination,
+    mounted_with,
+    nodes_with_volume,
+    refusal_of_destination,
+    tasks_using,
+    volume_set,
+)
+from pyswarm.manager.features.volumes.transitions import plan_takeover
+from pyswarm.manager.store.changes import Change, Plan
+from pyswarm.manager.store.kinds import YES
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationVolume, VolumeOperation
+
+
+def restore(
+    snapshot: Snapshot,
+    volume: ManagedVolume,
+    *,
+    id: str = "",
+    new_name: str = "",
+    to_node: str = "",
+    only: bool = False,
+    origin: Origin | None = None,
+    now: float,
+    new_id: Callable[[], str],
+) -> Plan:
+    """Restore the volume's set in place; with `only`, just this volume; with `new_name`, into a new volume."""
+    decide = partial(
+        _restore, volume, id=id, new_name=new_name, to_node=to_node, only=only, origin=origin, now=now, new_id=new_id
+    )
+    return plan_takeover(snapshot, volume.node_id, decide, now=now)
+
+
+def _restore(
+    volume: ManagedVolume,
+    snapshot: Snapshot,
+    *,
+    id: str,
+    new_name: str,
+    to_node: str,
+    only: bool,
+    origin: Origin | None,
+    now: float,
+    new_id: Callable[[], str],
+) -> Plan:
+    lookup.check_is_directory(snapshot, volume.name, volume.node_id)
+    lookup.check_idle(snapshot, volume.name, volume.node_id)
+    if not (id or origin or new_name) and is_unusable(snapshot, volume):
+        _check_backup_is_newest(snapshot, volume)
+    origin = origin or find_origin(snapshot, volume, id)
+    volumes = [volume] if only or new_name else volumes_to_restore(snapshot, volume, origin)
+    for other in volumes[1:]:
+        lookup.check_idle(snapshot, other.name, other.node_id)
+    node_id = one_node(snapshot, to_node).id if to_node else origin.node_id
+    if origin.node_id and node_id != origin.node_id:
+        raise InvalidArgument(
+            f"copy {origin.id} can be restored only on the node that has it",
+            remedy="Leave --to out, and use `pyswarm volume move` afterwards.",
+        )
+    why = f"a restore of volume {volume.name} was requested"
+    parts = [
+        replace(operation_volume(vol), backup_id=id)
+        for vol, id in zip(volumes, matching_ids(volumes, origin), strict=True)
+    ]
+    if origin.repository:
+        parts[0] = replace(parts[0], repository=origin.repository)
+    if volume.cluster is not None:
+        return Plan(_restore_in_pool(snapshot, volumes, parts, origin, node_id, new_name, now, new_id), why=why)
+    if new_name:
+        _check_unused(snapshot, new_name)
+        node_id = node_id or _default_node(snapshot, volume, [new_name])
+        _check_node(snapshot, volume, node_id)
+        parts = [replace(parts[0], name=new_name, new_copy_id=new_id())]
+    else:
+        node_id = node_id or _default_node(snapshot, volume, [volume.name])
+        _check_replacement(snapshot, volumes, origin, node_id)
+        parts = [
+            replace(part, new_copy_id=new_id(), old_copy_id=new_id(), displaced_copy_id=new_id()) for part in parts
+        ]
+    operation = replace(
+        new_operation(OperationKind.RESTORE, new_id(), volumes, now=now),
+        volumes=tuple(parts),
+        destination_node_id=node_id,
+        target=origin.target,
+    )
+    return Plan(start_changes(snapshot, operation, volumes), why=why)
+
+
+def unchanged_volumes(snapshot: Snapshot, volume: ManagedVolume, operation: VolumeOperation) -> list[str]:
+    """Return the names of the volumes, of any driver, that the same tasks mount and the restore leaves as they are."""
+    restored = {part.name for part in operation.volumes}
+    names = set(volume_set(snapshot, volume.name, volume.node_id))
+    for task in tasks_using(snapshot, restored, volume.node_id):
+        if (revision := snapshot.revision_of(task)) is not None:
+            names.update(volumes_on_node(revision, task.slot, snapshot.node(volume.node_id)))
+    return sorted(names - restored)
+
+
+def _restore_in_pool(
+    snapshot: Snapshot,
+    volumes: Sequence[ManagedVolume],
+    sources: Sequence[OperationVolume],
+    origin: Origin,
+    node_id: str,
+    new_name: str,
+    now: float,
+    new_id: Callable[[], str],
+) -> tuple[Change, ...]:
+    """With `new_name`, the operation is on a new record, which reserves the name and is removed after a failure."""
+    volume, cluster, restored = volumes[0], cluster_of(volumes[0]), volumes
+    if new_name:
+        _check_unused(snapshot, new_name)
+        options = {"limit-bytes": cluster.options.get("limit-bytes", "")}
+        restored = [new_cluster_volume(new_name, options, {}, now, new_id)]
+    node_id = node_id or _default_node(snapshot, volume, [volume.name])
+    _check_node(snapshot, volume, node_id)
+    if CLUSTER_VOLUMES not in (node := one_node(snapshot, node_id)).description.features:
+        raise FailedPrecondition(
+            f"node {node_name(node)} cannot have cluster volumes",
+            remedy="Install btrfs-progs there, or choose another node with --to.",
+        )
+    if not new_name and node_id != volume.node_id:
+        if all(is_healthy(snapshot, vol) for vol in volumes):
+            _check_replacement(snapshot, volumes, origin, node_id)
+        else:
+            _check_destination(snapshot, volumes, origin, node_id)
+    operation = replacing_operation(OperationKind.RESTORE, restored, node_id, now, new_id)
+    source_id = volume.id if new_name else ""
+    parts = tuple(
+        replace(part, repository=source.repository, backup_id=source.backup_id, source_volume_id=source_id)
+        for part, source in zip(operation.volumes, sources, strict=True)
+    )
+    return start_changes(snapshot, replace(operation, volumes=parts, target=origin.target), restored)
+
+
+def _is_ready(snapshot: Snapshot, node_id: str) -> bool:
+    node = snapshot.node(node_id)
+    return node is not None and node.status.state is NodeState.READY
+
+
+def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -> str:
+    """Return the volume's node or, if that is lost, one for its whole set."""
+    if not is_lost(snapshot.node(volume.node_id)):
+        return volume.node_id
+    if volume.name in names:
+        names = list(volume_set(snapshot, volume.name, volume.node_id))
+    related = mounted_with(snapshot, names, volume.node_id)
+    for operation in snapshot.found_by(VolumeOperation, "node", volume.node_id):
+        if operation.kind is OperationKind.RESTORE and any(part.name in related for part in operation.volumes):
+            return operation.destination_node_id
+    for name in sorted(related) if volume.cluster is None else ():
+        if (restored := find_cluster_volume(snapshot, name)) and _is_ready(snapshot, restored.node_id):
+            return restored.node_id
+    if node_id := choose_destination(snapshot, names, volume.node_id):
+        return node_id
+    raise FailedPrecondition(
+        f"node {volume.node_name} is lost, and no other node can take volume {volume.name} and run its services",
+        remedy="Join a node, or specify one with --to to see why that node cannot take it.",
+    )
+
+
+def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
+    volume, names = volumes[0], {vol.name for vol in volumes}
+    if node_id == volume.node_id:
+        lookup.check_available(snapshot, volumes)
+        return
+    if not is_lost(snapshot.node(volume.node_id)):
+        lookup.check_available(snapshot, volumes)
+        if others := [vol.name for vol in lookup.whole_set(snapshot, volume) if vol.name not in names]:
+            raise FailedPrecondition(
+                f"volume {volume.name} must stay on one node with {', '.join(others)}, which the same tasks mount",
+                remedy=f"Move them all with `pyswarm volume move {volume.name}` first, or restore with --as NEW.",
+            )
+    _check_destination(snapshot, volumes, origin, node_id)
+
+
+def _check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
+    """When recovering from a copy, the node need not accept tasks: it is the only choice, and often drained."""
+    is_recovery = bool(origin.node_id) and any(is_unusable(snapshot, vol) for vol in volumes)
+    lookup.check_destination(snapshot, volumes, node_id, with_tasks=not is_recovery)
+
+
+def _check_backup_is_newest(snapshot: Snapshot, volume: ManagedVolume) -> None:
+    sources = data_sources(snapshot, volume)
+    # A standby that has never reported a snapshot does not count.
+    if newer := [source for source in newer_sources(sources, SourceKind.BACKUP) if source.data_at]:
+        message = f"volume {volume.name} has a {newer[0].kind.value}, which may have newer data than any backup"
+    elif not snapshot.count("target") and not volume.backups:
+        message = f"volume {volume.name} has no backups"
+    else:
+        return
+    raise FailedPrecondition(message, remedy=recovery_remedy(snapshot, volume))
+
+
+def _check_node(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> None:
+    """A volume under a new name has no services, so any node that can run the job will do."""
+    if reason := refusal_of_destination(snapshot, (), node_id, node_id):
+        raise FailedPrecondition(
+            f"volume {volume.name} cannot be restored on that node: {reason}",
+            remedy="Upgrade the node and bring it online, or restore a backup on another node with --to.",
+        )
+
+
+def _check_unused(snapshot: Snapshot, name: str) -> None:
+    check_volume_name(name)
+    running = snapshot.found_by(VolumeOperation, "running", YES)
+    is_known = nodes_with_volume(snapshot, name) or find_cluster_volume(snapshot, name)
+    if is_known or any(part.name == name for op in running for part in op.volumes):
+        raise AlreadyExists(f"a volume {name} already exists", remedy="Choose another name for --as.")

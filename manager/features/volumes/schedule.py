@@ -1,0 +1,124 @@
+"""Start the backups and repository checks that are due (pure).
+
+policies.py derives policies from labels, and health.py computes when a backup is due. transitions.py advances the
+operations and records their results.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.volumes.cluster.state import is_usable, restore_reading_from
+from pyswarm.manager.features.volumes.health import DAY_SECONDS, last_success_at, next_backup_at
+from pyswarm.manager.features.volumes.policies import labelled_volumes, policy_changes
+from pyswarm.manager.features.volumes.records import new_operation, node_refusal, start_changes, with_comparison
+from pyswarm.manager.features.volumes.sets import volume_set
+from pyswarm.manager.store.changes import Change, Plan, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, OperationKind, VolumeOperation
+
+OPERATIONS_PER_NODE_MAX: Final = 2
+"""Nothing is scheduled on a node that has this many operations. Users' requests are not limited."""
+
+VERIFY_INTERVAL_SECONDS: Final = 7 * DAY_SECONDS
+VERIFY_RETRY_SECONDS: Final = 6 * 3600
+
+LABEL_CHECK_SECONDS: Final = 60.0
+"""Task updates do not wake the caller, so new volumes of global services and jobs are found by polling."""
+
+RECORDS_PER_PLAN_MAX: Final = 100
+"""Keeps a plan within one Raft entry: a record lists all its backups."""
+
+
+def plan_schedule(snapshot: Snapshot, *, now: float, new_id: Callable[[], str]) -> Plan:
+    """Return the changes that are due, and when to check again. Call it again after committing any changes."""
+    if not snapshot.count("target") and not snapshot.count("volume"):
+        return Plan()
+    labelled = labelled_volumes(snapshot)
+    plan = Plan(recheck_at=now + LABEL_CHECK_SECONDS if labelled else None)
+    if changes := tuple(policy_changes(snapshot, labelled, now=now)):
+        return plan + Plan(changes[:RECORDS_PER_PLAN_MAX], why="backup policies follow their labels")
+    by_node: defaultdict[str, list[ManagedVolume]] = defaultdict(list)
+    for volume in snapshot.all(ManagedVolume):
+        target = snapshot.find(BackupTarget, volume.policy.target)
+        if target is not None and not target.is_paused and (volume.cluster is None or is_usable(volume)):
+            by_node[volume.node_id].append(volume)
+    for node_id, volumes in by_node.items():
+        if len(plan.changes) < RECORDS_PER_PLAN_MAX:
+            plan += _plan_node(snapshot, node_id, volumes, now, new_id)
+    return plan
+
+
+def next_verify_at(volume: ManagedVolume) -> float | None:
+    """Return when the repository of a volume with a policy is to be checked; None before its first backup."""
+    if not last_success_at(volume):
+        return None
+    if volume.verify_error:
+        return volume.verified_at + VERIFY_RETRY_SECONDS
+    return max(volume.verified_at, volume.policy_since) + VERIFY_INTERVAL_SECONDS
+
+
+def _plan_node(
+    snapshot: Snapshot, node_id: str, volumes: Sequence[ManagedVolume], now: float, new_id: Callable[[], str]
+) -> Plan:
+    """Start a node's due operations. Those that must wait need no timer: whatever unblocks them is a store write."""
+    backup_at = {volume.id: next_backup_at(volume) for volume in volumes}
+    verify_at = {volume.id: at for volume in volumes if (at := next_verify_at(volume)) is not None}
+    recheck_at = min((at for at in (*backup_at.values(), *verify_at.values()) if at > now), default=None)
+    operations = snapshot.found_by(VolumeOperation, "node", node_id)
+    busy = {part.volume_id for operation in operations for part in operation.volumes}
+    busy.update(vol.id for vol in volumes if vol.cluster is not None and restore_reading_from(snapshot, vol))
+    due = sorted((vol for vol in volumes if backup_at[vol.id] <= now), key=lambda vol: backup_at[vol.id])
+
+    if node_refusal(snapshot, volumes[0]) is not None:
+        failures = tuple(_failed_attempt(snapshot, volume, now) for volume in due if volume.id not in busy)
+        return Plan(failures, recheck_at, "a node cannot back up its volumes" if failures else "")
+
+    changes: list[Change] = []
+    free_slots = OPERATIONS_PER_NODE_MAX - len(operations)
+    to_verify = [volume for volume in volumes if verify_at.get(volume.id, now + 1) <= now < backup_at[volume.id]]
+    for kind, candidates in ((OperationKind.BACKUP, due), (OperationKind.VERIFY, to_verify)):
+        for volume in candidates:
+            if free_slots <= 0 or volume.id in busy:
+                continue
+            group = _backed_up_with(snapshot, volume, volumes, due) if kind is OperationKind.BACKUP else [volume]
+            if busy.isdisjoint(vol.id for vol in group):
+                operation = replace(
+                    new_operation(kind, new_id(), group, now=now),
+                    target=volume.policy.target,
+                    is_live=volume.policy.is_live and kind is OperationKind.BACKUP,
+                )
+                standby_id = "" if volume.cluster is None else volume.cluster.standby_node_id
+                if kind is OperationKind.VERIFY and not is_lost(snapshot.node(standby_id)):
+                    operation = with_comparison(operation, standby_id)
+                changes += start_changes(snapshot, operation, group)
+                busy.update(vol.id for vol in group)
+                free_slots -= 1
+    return Plan(tuple(changes), recheck_at, "backups or checks are due" if changes else "")
+
+
+def _backed_up_with(
+    snapshot: Snapshot, volume: ManagedVolume, volumes: Sequence[ManagedVolume], due: Sequence[ManagedVolume]
+) -> list[ManagedVolume]:
+    """Return the volumes of the set that share this backup. Volumes without a matching policy are never uploaded."""
+    names, policy = set(volume_set(snapshot, volume.name, volume.node_id)), volume.policy
+    due_ids = {vol.id for vol in due}
+    group = [
+        vol
+        for vol in volumes
+        if vol.name in names
+        and (vol.cluster is None) == (volume.cluster is None)
+        and (vol.policy.target, vol.policy.is_live) == (policy.target, policy.is_live)
+        and (vol.policy.schedule == policy.schedule or vol.id in due_ids)
+    ]
+    return sorted(group, key=lambda vol: vol.name)
+
+
+def _failed_attempt(snapshot: Snapshot, volume: ManagedVolume, now: float) -> Change:
+    refusal = node_refusal(snapshot, volume)
+    assert refusal is not None
+    status = replace(volume.status, attempted_at=now, error=f"{refusal.message}. {refusal.remedy}")
+    return Update(replace(volume, status=status))

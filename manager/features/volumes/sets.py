@@ -1,0 +1,296 @@
+"""Find a volume's nodes, the volumes and tasks connected with it, and the nodes that can take them (pure).
+
+A *set* is the volumes on one node that are connected by the mounts of tasks, such as a database's data and log. The
+answers agree with the scheduler's, because both read the same evidence (scheduler/volume_locations.py).
+A set has volumes of one driver. Cluster volumes are handled by scheduler/cluster_users.py and cluster_nodes.py.
+"""
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.agent_features import VOLUME_JOBS
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.cluster_volumes import cluster_mounts
+from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.core.scheduler.filters import is_ready, refusal
+from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.single_node import groups_of
+from pyswarm.manager.core.scheduler.volume_holds import volumes_on_node
+from pyswarm.manager.core.scheduler.volume_locations import (
+    VolumeLocations,
+    has_run,
+    local_volumes,
+    name_on_node,
+    volumes_of,
+)
+from pyswarm.manager.core.scheduler.volume_placement import last_tasks_by_slot
+from pyswarm.manager.core.scheduler.volume_relocation import data_node, placed_at, relocation_of
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
+from pyswarm.manager.features.volumes.copies import is_only_for_cleanup
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome, revision_id
+from pyswarm.proto.model.states import Availability, NodeState, TaskState
+from pyswarm.proto.model.volumes import CopyState, ManagedVolume, VolumeOperation
+
+
+class _SlotData(NamedTuple):
+    """The volumes that one slot uses on a given node, and the nodes to which its other volumes have moved."""
+
+    service_name: str
+    slot: int
+    volumes: frozenset[str]
+    other_node_ids: frozenset[str]
+
+
+def nodes_with_volume(snapshot: Snapshot, name: str) -> dict[str, str]:
+    """Return the names, by id, of the nodes on which the managers know a volume of this name. Some may be removed."""
+    location = None if find_cluster_volume(snapshot, name) else VolumeLocations(snapshot).of(name)
+    nodes = {} if location is None else dict(location.node_names)
+    for record in snapshot.found_by(ManagedVolume, "volume", name):
+        if is_only_for_cleanup(snapshot, record):
+            continue
+        node = data_node(snapshot, record.node_id)
+        if node is not None:
+            nodes[node.id] = node_name(node)
+        elif record.node_id:
+            nodes[record.node_id] = record.node_name or record.node_id
+    return dict(sorted(nodes.items()))
+
+
+def volume_set(snapshot: Snapshot, name: str, node_id: str) -> tuple[str, ...]:
+    """Return the sorted names of the volumes in the same set as `name` on a node, including `name` itself."""
+    if (volume := find_cluster_volume(snapshot, name)) is not None:
+        records = ClusterNodes(snapshot).records_of_set(name)
+        return tuple(vol.name for vol in records if vol.node_id == volume.node_id)
+    groups = {slot.volumes for slot in _slots_on(snapshot, node_id)}
+    # Services that have yet to run connect single-node volumes too.
+    locations = VolumeLocations(snapshot)
+    for volume_group in {groups_of(locations).of(volume) for group in groups for volume in group}:
+        if volume_group.members:
+            groups.add(frozenset(volume for volume, nodes in volume_group.data().items() if node_id in nodes))
+    names = {name}
+    while connected := [group for group in groups if not names.isdisjoint(group)]:
+        names.update(*connected)
+        groups.difference_update(connected)
+    return tuple(sorted(names))
+
+
+def mounted_with(snapshot: Snapshot, names: Collection[str], node_id: str) -> set[str]:
+    """Return these names, plus the volumes of either driver that a slot on the node has mounted alongside them."""
+    mounted = set(names)
+    for service_name, slot, volumes, _ in _uses_of(snapshot, node_id):
+        service = snapshot.service_by_name(service_name)
+        in_pool = () if service is None else cluster_mounts(service.spec.task_template, service_name, slot)
+        if not (slot_volumes := {*volumes, *in_pool}).isdisjoint(names):
+            mounted |= slot_volumes
+    return mounted
+
+
+def tasks_using(snapshot: Snapshot, names: Collection[str], node_id: str) -> tuple[Task, ...]:
+    """Return the tasks on a node that mount one of the volumes and have not ended, whether or not they are wanted.
+
+    On a lost node, tasks keep the state that it reported last.
+    """
+    node = snapshot.node(node_id)
+    return tuple(
+        task
+        for task in snapshot.tasks_of_node(node_id)
+        if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
+        and (revision := snapshot.revision_of(task)) is not None
+        and any(volume in names for volume in volumes_on_node(revision, task.slot, node))
+    )
+
+
+def services_using(snapshot: Snapshot, names: Collection[str], node_id: str) -> tuple[Service, ...]:
+    """Return the services that have data in one of the volumes on a node and still mount it, by name."""
+    if _cluster_records(snapshot, names):
+        return ClusterUsers(snapshot).services(names)
+    services = {service.spec.name: service for service, _ in _users(snapshot, names, node_id)}
+    return tuple(services[name] for name in sorted(services))
+
+
+def refusal_of_destination(
+    snapshot: Snapshot, names: Collection[str], source_node_id: str, node_id: str, *, with_tasks: bool = True
+) -> str:
+    """Return why the volumes, with their tasks if `with_tasks`, cannot go to a node, or "".
+
+    The text is a clause that names the node, such as "node w2 is drained".
+    """
+    if (
+        (volumes := _cluster_records(snapshot, names))
+        and node_id != source_node_id
+        and (node := snapshot.node(node_id))
+    ):
+        if with_tasks:
+            return ClusterNodes(snapshot).refusal(volumes, node)
+        reason = ClusterNodes(snapshot).storage_refusal(volumes, node)
+        return reason and f"node {node_name(node)} {reason}"
+    return _Destinations(snapshot, names, source_node_id).refusal(node_id, with_tasks=with_tasks)
+
+
+def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_id: str) -> str:
+    """Return the id of the best node for the volumes other than the source, or "" if none can take them.
+
+    If other volumes of the same tasks have gone to a node that is up, the tasks can start only there. Otherwise it is
+    the node with the fewest volumes, including those on their way to it, and tasks.
+    """
+    if volumes := _cluster_records(snapshot, names):
+        nodes = ClusterNodes(snapshot)
+        homes = (snapshot.node(vol.node_id) for vol in nodes.records_of_set(volumes[0].name) if vol.name not in names)
+        if home := next((node for node in homes if node and node.id != source_node_id and not is_lost(node)), None):
+            return "" if nodes.refusal(volumes, home) else home.id
+        return best.id if (best := nodes.choose(volumes)) else ""
+    destinations = _Destinations(snapshot, names, source_node_id)
+
+    def rank(node: Node) -> tuple[bool, int, int, str]:
+        volumes = len(snapshot.ids_by(ManagedVolume, "node", node.id))
+        operations = snapshot.found_by(VolumeOperation, "node", node.id)
+        volumes += sum(len(op.volumes) for op in operations if op.source_node_id != node.id)
+        tasks = sum(task.is_live for task in snapshot.tasks_of_node(node.id))
+        return bool(node.status.conditions), volumes, tasks, node.id
+
+    others = sorted((node for node in snapshot.nodes() if node.id != source_node_id), key=rank)
+    preferred = [node for node in others if node.id in destinations.preferred and not is_lost(node)]
+    return next((node.id for node in preferred or others if not destinations.refusal(node.id)), "")
+
+
+def relocated(snapshot: Snapshot, volume: ManagedVolume, node_id: str, *, now: float) -> ManagedVolume:
+    """Return the record after the commit of a move or a restore that puts the volume on a node, perhaps the same."""
+    # Data that a former node has since stored under this name is unrelated, and must not be relocated.
+    previous_node_ids = [
+        id
+        for id in volume.former_node_ids
+        if not any(volume.name in slot.volumes for slot in _slots_on(snapshot, id, include_relocated=False))
+    ]
+    # An earlier leader's clock may have been ahead of this one's.
+    used_at = [placed_at(task) for task in snapshot.tasks_of_node(volume.node_id) if has_run(task)]
+    used_at += [home.updated_at for home in snapshot.found_by(VolumeHome, "node", volume.node_id)]
+    node = snapshot.node(node_id)
+    return replace(
+        volume,
+        node_id=node_id,
+        node_name=volume.node_name if node is None else node_name(node),
+        former_node_ids=tuple(id for id in dict.fromkeys((*previous_node_ids, volume.node_id)) if id and id != node_id),
+        relocated_at=max(now, volume.relocated_at, *used_at),
+    )
+
+
+def _cluster_records(snapshot: Snapshot, names: Collection[str]) -> list[ManagedVolume]:
+    return list(filter(None, (find_cluster_volume(snapshot, name) for name in names)))
+
+
+class _Destinations:
+    """Checks nodes for one set of volumes."""
+
+    def __init__(self, snapshot: Snapshot, names: Collection[str], source_node_id: str) -> None:
+        self._snapshot, self._names, self._source_node_id = snapshot, names, source_node_id
+        self._table = NodeTable(snapshot)
+        self._table.read_cluster_images(snapshot)
+        self._users = list(_users(snapshot, names, source_node_id))
+        self._groups = list(dict.fromkeys(map(groups_of(VolumeLocations(snapshot)).of, sorted(names))))
+        self.preferred = {id for _, slot in self._users for id in slot.other_node_ids}
+
+    def refusal(self, node_id: str, *, with_tasks: bool = True) -> str:
+        snapshot, info = self._snapshot, self._table.infos.get(node_id)
+        if info is None:
+            return f"node {node_id} is not part of the cluster"
+        node, subject = info.node, f"node {node_name(info.node)}"
+        if node.status.state is not NodeState.READY:
+            return f"{subject} is {node.status.state.name.lower()}"
+        if VOLUME_JOBS not in node.description.features:
+            return f"{subject} cannot receive volumes: its agent needs an upgrade, or runs on Docker Engine"
+        if node_id == self._source_node_id:
+            return ""
+        if with_tasks and not is_ready(info):
+            return f"{subject} is {'drained' if node.spec.availability is Availability.DRAIN else 'paused'}"
+        if reason := self._name_conflict(node_id):
+            return f"{subject} {reason}"
+        for service, slot in self._users if with_tasks else ():
+            name = service.spec.name
+            if service.spec.mode.is_per_node:
+                return f"service {name} is global, so its task cannot follow the volume to {subject}"
+            volumes = local_volumes(service.spec.task_template, name, slot.slot)
+            if any(".Node." in volume for volume in volumes):
+                return f"service {name} has a .Node placeholder in a volume's name, which would not match on {subject}"
+            revision = snapshot.revision(revision_id(service.id, service.spec_version))
+            if revision is not None and (reason := refusal(info, revision, is_bound_to_node=True)):
+                return f"{subject} cannot run service {name}: {reason}"
+        for group in self._groups if with_tasks else ():
+            if reason := group.refusal(info):
+                return f"{subject} cannot run all services of the volume ({reason})"
+        return ""
+
+    def _name_conflict(self, node_id: str) -> str:
+        """Return why a volume's name is taken on the node, or "". Unused data is no conflict: it is kept as a copy."""
+        for service, slot in _users(self._snapshot, self._names, node_id):
+            volume = min(slot.volumes.intersection(self._names))
+            if not service.spec.mode.is_job:
+                return f"has its own volume {volume}, which service {service.spec.name} uses"
+        for name in sorted(self._names):
+            for record in self._snapshot.found_by(ManagedVolume, "volume", name):
+                if any(copy.node_id == node_id and copy.state is CopyState.RETIRING for copy in record.copies):
+                    return f"has yet to take its earlier copy of volume {name} out of use"
+        return ""
+
+
+def _users(snapshot: Snapshot, names: Collection[str], node_id: str) -> Iterator[tuple[Service, _SlotData]]:
+    node = snapshot.node(node_id)
+    for slot in _slots_on(snapshot, node_id):
+        service = snapshot.service_by_name(slot.service_name)
+        if service is not None:
+            mounted = local_volumes(service.spec.task_template, slot.service_name, slot.slot)
+            if slot.volumes.intersection(names, [name_on_node(volume, node) for volume in mounted]):
+                yield service, slot
+
+
+def _slots_on(snapshot: Snapshot, node_id: str, *, include_relocated: bool = True) -> Iterator[_SlotData]:
+    """Yield the slots with data on a node, including those whose data was moved here after they last ran."""
+    node_ids = {node_id}
+    if include_relocated:
+        for record in snapshot.found_by(ManagedVolume, "node", node_id):
+            node_ids.update(record.former_node_ids)
+        homes = snapshot.all(VolumeHome)
+        node_ids.update(home.node_id for home in homes if _current_node_id(snapshot, home.node_id) == node_id)
+    for task_node_id in sorted(node_ids):
+        for service_name, slot, volumes, used_at in _uses_of(snapshot, task_node_id):
+            nodes: dict[str, str] = {}
+            for volume in (name for name in volumes if find_cluster_volume(snapshot, name) is None):
+                relocation = relocation_of(snapshot, volume, task_node_id, used_at=used_at)
+                nodes[volume] = _current_node_id(snapshot, task_node_id if relocation is None else relocation.node_id)
+            if volumes_here := frozenset(volume for volume, id in nodes.items() if id == node_id):
+                yield _SlotData(service_name, slot, volumes_here, frozenset(nodes.values()) - {node_id})
+
+
+def _uses_of(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, int, list[str], float]]:
+    """Yield the service, slot, volumes and time of each slot's last use of volumes on a node."""
+    node, tasks = snapshot.node(node_id), snapshot.tasks_of_node(node_id)
+    last_ids: set[str] = set()
+    for service in filter(None, map(snapshot.service, {task.service_id for task in tasks})):
+        if volumes := volumes_of(service.spec.task_template):
+            if service.spec.mode.is_per_node:
+                last_ids.update([task.id for task in tasks if task.service_id == service.id and has_run(task)][-1:])
+            else:
+                last_ids.update(task.id for task in last_tasks_by_slot(snapshot, service.id, volumes).values())
+    for task in tasks:
+        is_active = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
+        if (is_active or task.id in last_ids) and (revision := snapshot.revision_of(task)) is not None:
+            yield revision.service_name, task.slot, volumes_on_node(revision, task.slot, node), placed_at(task)
+    for home in snapshot.found_by(VolumeHome, "node", node_id):
+        service_name, _, slot = home.id.rpartition(".")
+        owner = snapshot.service_by_name(service_name)
+        # The record also lists volumes that the slot no longer mounts.
+        mounted = home.volumes if owner is None else volumes_of(owner.spec.task_template).intersection(home.volumes)
+        values = slot_values(service_name, int(slot)) | {".Node.ID": node_id, ".Node.Hostname": home.hostname}
+        names = [expand_placeholders(volume, values) for volume in mounted]
+        yield service_name, int(slot), [name for name in names if "{{" not in name], home.updated_at
+
+
+def _current_node_id(snapshot: Snapshot, node_id: str) -> str:
+    node = data_node(snapshot, node_id)
+    return node_id if node is None else node.id

@@ -1,0 +1,29 @@
+"""Find the `local` volumes that services cannot reach and that have no record, as they were never backed up (pure)."""
+
+from collections.abc import Iterator
+
+from pyswarm.manager.core.scheduler.volume_locations import is_pinned_to_data, volumes_of
+from pyswarm.manager.core.scheduler.volume_placement import last_tasks_by_slot, own_volume_nodes
+from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.features.volumes.data_sources import is_unusable
+from pyswarm.manager.features.volumes.records import record_for
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.volumes import ManagedVolume
+
+
+def unrecorded_volumes(snapshot: Snapshot) -> list[ManagedVolume]:
+    """Return a temporary record for each such volume. The records are not stored."""
+    services = (service for service in snapshot.services() if is_pinned_to_data(snapshot, service))
+    volumes = {volume.id: volume for service in services for volume in _volumes_of(snapshot, service)}
+    return [vol for id, vol in volumes.items() if not snapshot.find(ManagedVolume, id) and is_unusable(snapshot, vol)]
+
+
+def _volumes_of(snapshot: Snapshot, service: Service) -> Iterator[ManagedVolume]:
+    """Yield a record for each volume of a service. Slots that were scaled away are skipped, except slot 1."""
+    name, template = service.spec.name, service.spec.task_template
+    last_tasks = last_tasks_by_slot(snapshot, service.id, volumes_of(template))
+    for slot in sorted({1, *(task.slot for task in snapshot.tasks_of_service(service.id) if task.is_live)}):
+        for volume, location in own_volume_nodes(snapshot, template, name, slot, last_tasks.get(slot)).items():
+            if "{{" not in volume and find_cluster_volume(snapshot, volume) is None:
+                yield record_for(snapshot, volume, location.node_id, location.name)

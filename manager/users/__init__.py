@@ -1,1 +1,0 @@
-"""Users who are not root: their records, keys and invitations. What a role may do is decided in manager/access/."""

@@ -1,0 +1,68 @@
+"""The records of volumes' owners: when the leader writes them, and which it forgets."""
+
+import asyncio
+
+import pytest
+from lib.access_api import AccessApi, in_stack
+from lib.builders import a_cluster, a_revision, a_service, a_service_spec
+from lib.elevated import volume
+from msgspec.structs import replace
+
+from pyswarm.manager.core.leader.offload import run_inline
+from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
+from pyswarm.manager.core.ownership import volume_owners
+from pyswarm.manager.core.ownership.volume_owners import record_owners
+from pyswarm.manager.store.changes import Delete, Update
+from pyswarm.manager.store.formats import FORMAT
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.volumes import ManagedVolume, VolumeOwner
+
+
+async def test_the_leader_records_owners_once_all_managers_can_store_them_and_keeps_them() -> None:
+    api = await AccessApi.start()
+    await api.writer.write((Update(replace(api.store.view.cluster, format=3)),))
+    await api.create(volume("shop_admin_data")(a_service_spec("shop_admin")))
+    _, commits = api.store.view_and_watch(("owner",))
+
+    async def next_owner() -> tuple[str, str, bool]:
+        (commit,) = await asyncio.wait_for(commits.next_batch(), 30)
+        owner = commit.events[0].object
+        return owner.id, owner.stack, bool(owner.service_id)
+
+    async with asyncio.TaskGroup() as group:
+        loop = group.create_task(maintain_volume_owners(api.store, api.writer, run_inline))
+        with commits:
+            await asyncio.sleep(0)
+            await api.writer.write((Update(replace(api.store.view.cluster, format=FORMAT)),))
+            assert await next_owner() == ("shop_admin_data", "", True)
+            await api.create(volume("blog_{{.Task.Slot}}")(in_stack("blog_db")))
+            assert await next_owner() == ("blog_{{.Task.Slot}}", "blog", True)
+            await api.remove("blog_db")
+            assert await next_owner() == ("blog_{{.Task.Slot}}", "blog", False)
+        loop.cancel()
+
+
+def test_the_oldest_writer_owns_a_volume_and_a_second_pass_changes_nothing() -> None:
+    specs = (
+        volume(read_only=True)(a_service_spec("reader")),
+        volume()(in_stack("shop_db")),
+        volume()(in_stack("blog_web")),
+    )
+    services = [replace(a_service(f"s{9 - n}", spec=spec), created_at=n) for n, spec in enumerate(specs)]
+    snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT), *services, *map(a_revision, services))
+    snapshot = snapshot.with_changes(record_owners(snapshot, services[2:]).changes, version=9)
+    (owner,) = snapshot.all(VolumeOwner)
+    assert (owner.stack, owner.service_id, owner.guests) == ("shop", "s8", ("blog_web", "reader"))
+    assert record_owners(snapshot, services).changes == ()
+
+
+def test_what_a_name_says_anyway_is_forgotten_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(volume_owners, "UNUSED_RECORDS_MAX", 2)
+    stacks = {"shop_admin_data": "", "a_b_data": "a_b", "c_data": "c", "d_data": "d", "managed_data": "managed"}
+    records = [
+        VolumeOwner(name, version=1, updated_at=n, stack=stack) for n, (name, stack) in enumerate(stacks.items())
+    ]
+    service = a_service("new", spec=volume()(in_stack("shop_db")))
+    snapshot = Snapshot.of(*records, service, ManagedVolume("v", name="managed_data"))
+    changes = record_owners(snapshot, [service]).changes
+    assert [change.id for change in changes if isinstance(change, Delete)] == ["c_data", "d_data"]

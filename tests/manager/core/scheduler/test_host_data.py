@@ -1,0 +1,135 @@
+"""A replica stays with the data in its host paths. If its node does not take it, it moves, and that is announced."""
+
+from typing import Any
+
+import pytest
+from lib.volume_world import BIND, LOCAL, VolumeWorld, mounting, read_only
+from msgspec.structs import replace
+
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
+from pyswarm.common.rules.host_data import host_data_paths
+from pyswarm.manager.api.explain.explanation import explain_service
+from pyswarm.manager.store.changes import Update
+from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec
+from pyswarm.proto.model.states import Availability, MountType, NodeState, TaskState, VolumePolicy
+
+BOUND_VOLUME = replace(LOCAL, volume=VolumeSpec(options={"type": "none", "o": "bind", "device": "/srv/pg"}))
+
+
+def written_on_busy_n1(spec: ServiceSpec | None = None) -> VolumeWorld:
+    world = VolumeWorld()
+    world.run(spec or mounting(BIND))
+    world.run(mounting(name="web", on="n1", replicas=3))
+    assert world.nodes_of("db") == ["n1"]
+    return world
+
+
+def host_path_warnings(world: VolumeWorld, spec: ServiceSpec) -> list[str]:
+    return [warning for warning in world.warnings(spec) if "was written on node" in warning]
+
+
+@pytest.mark.parametrize("mounts", [(BIND,), (BOUND_VOLUME,), (BIND, replace(LOCAL, source="new", target="/new"))])
+def test_an_update_stays_on_the_node(mounts: tuple[Mount, ...]):
+    world = written_on_busy_n1(mounting(mounts[0]))
+    assert not host_path_warnings(world, mounting(*mounts, image="db:2"))
+    world.run(mounting(*mounts, image="db:2"))
+    assert world.nodes_of("db") == ["n1"]
+
+
+def test_a_crash_and_a_new_service_of_the_name_return_to_the_node():
+    world = written_on_busy_n1()
+    for _ in range(6):
+        world.fail(world.running("db")[0])
+        world.settle()
+        assert world.nodes_of("db") == ["n1"]
+    world.remove("db")
+    world.settle()
+    world.run(mounting(BIND))
+    assert world.nodes_of("db") == ["n1"]
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        mounting(read_only(BIND), image="db:2"),
+        mounting(replace(BIND, source="/srv/other"), image="db:2"),
+        replace(mounting(BIND, image="db:2"), volume_policy=VolumePolicy.EMPTY),
+    ],
+    ids=["read-only", "another path", "policy empty"],
+)
+def test_a_task_that_does_not_need_the_data_goes_to_the_emptiest_node(spec: ServiceSpec):
+    world = written_on_busy_n1()
+    world.run(spec)
+    assert world.nodes_of("db") == ["n2"]
+
+
+@pytest.mark.parametrize(
+    "source", ["/var/run/docker.sock", "/etc/localtime", "/run/user/1", "/dev/dri", "/", "/tmp", r"\\.\pipe\docker"]
+)
+def test_files_that_every_node_has_are_not_data(source: str):
+    assert not host_data_paths(mounting(Mount(MountType.BIND, source, "/x")).task_template)
+
+
+def test_a_lost_node_fails_over_and_why_names_the_data():
+    world = written_on_busy_n1()
+    world.kill("n1")
+    world.settle()
+    assert world.nodes_of("db") == ["n2"]
+    fact = "slot 1 has moved to node n2; what it wrote to host path /srv/pg before is on node n1"
+    assert fact in explain_service(world.snapshot, world.service("db"), ()).facts
+
+
+def test_a_task_waits_for_a_node_that_has_yet_to_reconnect_to_a_new_leader():
+    world = written_on_busy_n1()
+    node = world.snapshot.node("n1")
+    assert node is not None
+    world.apply([Update(replace(node, status=replace(node.status, state=NodeState.UNKNOWN)))])
+    world.fail(world.running("db")[0])
+    world.rounds(5)
+    assert world.wait_reason("db").startswith("waits for node n1, which has its host paths")
+    world.reconnect("n1")
+    world.settle()
+    assert world.nodes_of("db") == ["n1"]
+
+
+def test_a_node_on_which_no_task_starts_any_more_is_given_up():
+    class WithoutPath(VolumeWorld):
+        is_path_missing = False
+
+        def _agent_step(self, task: Any) -> bool:
+            if self.is_path_missing and task.node_id == "n1" and task.state < TaskState.READY:
+                return self._report(task, TaskState.REJECTED, "bind source path does not exist")
+            return super()._agent_step(task)
+
+    world = WithoutPath()
+    world.run(mounting(BIND))
+    world.is_path_missing = True
+    world.fail(world.running("db")[0])
+    world.settle()
+    assert world.nodes_of("db") == ["n2"]
+
+
+def test_an_update_that_excludes_the_node_is_announced():
+    world = written_on_busy_n1()
+    (warning,) = host_path_warnings(world, mounting(BIND, on="n2"))
+    assert "host path /srv/pg was written on node n1, which does not take it (scheduling constraints" in warning
+    world.run(mounting(BIND, on="n2"))
+    assert world.nodes_of("db") == ["n2"]
+    assert "A rollback does not move the task back; a constraint does." in warning
+    for constraint, node_id in (("", "n2"), ("n1", "n1")):
+        world.run(mounting(BIND, on=constraint))
+        assert world.nodes_of("db") == [node_id]
+
+
+def test_a_drain_is_announced_and_moves_the_task():
+    world = written_on_busy_n1()
+    node, service = world.snapshot.node("n1"), world.service("db")
+    assert node is not None
+    listed = TaskList(world.tasks("db"), {}, {}, {service.id: service})
+    drained = replace(node.spec, availability=Availability.DRAIN)
+    (warning,) = stranded_service_warnings(node, drained, listed, list(world.snapshot.nodes()))
+    assert "its data in host path /srv/pg stays there" in warning
+    world.drain("n1")
+    world.settle()
+    assert world.nodes_of("db") == ["n2"]

@@ -1,0 +1,53 @@
+"""When the leader backs up the cluster's state."""
+
+import asyncio
+
+import pytest
+from lib.builders import a_cluster
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
+from lib.timeouts import TIMEOUT_SECONDS
+from msgspec.structs import replace
+
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.manager.features.backups import cluster_backup_writer
+from pyswarm.manager.features.backups import targets as backup_targets
+from pyswarm.manager.features.backups.loop import back_up_cluster
+from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.formats import FORMAT
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.model.volumes import BackupStatus, BackupTarget, ManagedVolume
+
+
+async def test_a_new_volume_is_backed_up_to_every_target_that_is_not_paused(monkeypatch: pytest.MonkeyPatch) -> None:
+    uploads: asyncio.Queue[str] = asyncio.Queue()
+
+    async def upload(target: BackupTarget, *_: object, is_manual: bool) -> None:
+        assert not is_manual
+        uploads.put_nowait(target.id)
+        if target.id == "broken":
+            raise Unavailable("no route", remedy="Fix it.")
+
+    monkeypatch.setattr(cluster_backup_writer, "_upload", upload)
+    monkeypatch.setattr(backup_targets, "VOLUME_DELAY_SECONDS", 0.0)
+    store, recent = Store(), BackupStatus(SYSTEM_CLOCK.now(), SYSTEM_CLOCK.now())
+    writer = Writer(SingleNodeConsensus(store), store, clock=SYSTEM_CLOCK, entropy=SeededEntropy(1))
+    await writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    targets = [
+        BackupTarget(id=id, is_paused=id == "asleep", cluster_backup=recent) for id in ("asleep", "broken", "ok")
+    ]
+    await writer.write([Create(target) for target in targets])
+    async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
+        loop = group.create_task(back_up_cluster(store, writer, SYSTEM_CLOCK))
+        await asyncio.sleep(0)
+        await writer.write([Create(ManagedVolume(id="v", name="data", node_id="n1"))])
+        assert {await uploads.get(), await uploads.get()} == {"broken", "ok"}
+        _, commits = store.view_and_watch(("target",))
+        with commits:
+            while not backup_targets.target_named(store.view, "broken").cluster_backup.error:
+                await commits.next_batch()
+        loop.cancel()
+    broken = backup_targets.target_named(store.view, "broken").cluster_backup
+    assert (broken.error, broken.succeeded_at) == ("no route\nFix it.", recent.succeeded_at)

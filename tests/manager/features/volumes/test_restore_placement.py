@@ -1,0 +1,54 @@
+"""Where the volumes of a lost node go while several restores run."""
+
+from itertools import permutations
+
+import pytest
+from lib.cluster_volume_world import ClusterVolumeWorld, cluster
+from lib.volume_world import mounting
+
+from pyswarm.manager.features.volumes.lookup import one_volume
+from pyswarm.manager.features.volumes.restore_request import restore
+from pyswarm.manager.store.changes import Create
+from pyswarm.proto.model.spec import Mount, ServiceSpec
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.volumes import BackupTarget
+
+
+def local(name: str) -> Mount:
+    return Mount(MountType.VOLUME, name, f"/{name}")
+
+
+def destinations(specs: list[ServiceSpec], names: tuple[str, ...], *, finished: str = "") -> dict[str, str]:
+    """Run the services on n1, lose that node, and start the restores in this order."""
+    world = ClusterVolumeWorld()
+    world.apply([Create(BackupTarget("offsite", url="/backups", key="k"))])
+    for node_id in ("n2", "n3"):
+        world.kill(node_id)
+    world.run(*specs)
+    for node_id in ("n2", "n3"):
+        world.boot(node_id)
+    world.kill("n1")
+    world.settle()
+    for name in names:
+        volume = one_volume(world.snapshot, name, "")
+        world.apply(restore(world.snapshot, volume, now=world.clock.now(), new_id=world.new_id).changes)
+        if name == finished:
+            world.settle()
+    return {each.volumes[0].name: each.destination_node_id for each in world.operations()}
+
+
+@pytest.mark.parametrize("mount", [local, cluster])
+def test_unrelated_volumes_are_spread(mount) -> None:
+    specs = [mounting(mount(name), name=name) for name in ("shop", "wiki")]
+    assert destinations(specs, ("shop", "wiki")) == {"shop": "n2", "wiki": "n3"}
+
+
+@pytest.mark.parametrize("names", list(permutations(("pg", "uploads", "wiki"))), ids=" ".join)
+def test_a_tasks_local_and_cluster_volumes_go_to_one_node(names: tuple[str, ...]) -> None:
+    nodes = destinations([mounting(cluster("pg"), local("uploads")), mounting(cluster("wiki"), name="wiki")], names)
+    assert nodes["pg"] == nodes["uploads"]
+
+
+def test_a_local_volume_joins_the_cluster_volume_that_was_restored_before() -> None:
+    nodes = destinations([mounting(cluster("pg"), local("uploads"))], ("pg", "uploads"), finished="pg")
+    assert nodes["pg"] == nodes["uploads"]

@@ -1,0 +1,96 @@
+"""A stack's volumes are known after its removal, and only its own unused ones can be removed."""
+
+import pytest
+from lib.volume_world import OperationWorld, mounting
+from msgspec.structs import replace
+
+from pyswarm.manager.api.access.checks import authorize
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
+from pyswarm.manager.core.ownership.volume_owners import record_owners
+from pyswarm.manager.features.volumes.stack_volumes import check_removable, forget_volume, remaining_data, stack_volumes
+from pyswarm.manager.store.changes import Update
+from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import Mount, ServiceSpec
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.volumes import ManagedVolume, VolumeCopy
+
+
+def service(stack: str, *volumes: str, on: str = "", replicas: int = 1) -> ServiceSpec:
+    mounts = (Mount(MountType.VOLUME, name, f"/{index}") for index, name in enumerate(volumes))
+    return replace(mounting(*mounts, name=f"{stack}_db", on=on, replicas=replicas), labels={STACK_LABEL: stack})
+
+
+def deployed(*specs: ServiceSpec) -> OperationWorld:
+    world = OperationWorld()
+    world.run(*specs)
+    world.apply(record_owners(world.snapshot, world.snapshot.services()).changes)
+    return world
+
+
+def take_down(world: OperationWorld, stack: str) -> None:
+    world.remove(f"{stack}_db")
+    world.settle()
+
+
+def listed(world: OperationWorld, stack: str = "shop") -> list[tuple[str, str]]:
+    return [(volume.name, volume.node_id) for volume in stack_volumes(world.snapshot, stack)]
+
+
+def operator_of(stack: str) -> Rights:
+    return Rights(UserRole.OPERATOR, Scope((stack,)))
+
+
+def remove_all(world: OperationWorld) -> None:
+    for name, node_id in listed(world):
+        check_removable(world.snapshot, "shop", name, node_id)
+        changes = forget_volume(world.snapshot, name, node_id).changes
+        authorize(operator_of("shop"), world.snapshot, changes)
+        world.apply(changes)
+
+
+def test_the_volumes_of_each_replica_are_listed_before_and_after_the_removal():
+    world = deployed(service("shop", "shop_data-{{.Task.Slot}}", "media", replicas=2))
+    assert listed(world) == [("shop_data-1", "n1"), ("shop_data-2", "n2")]
+    take_down(world, "shop")
+    assert listed(world) == [("shop_data-1", "n1"), ("shop_data-2", "n2")]
+    remove_all(world)
+    assert not listed(world)
+
+
+def test_a_stack_with_a_longer_name_keeps_its_volumes():
+    world = deployed(service("shop_x", "shop_x_data"))
+    take_down(world, "shop_x")
+    assert (listed(world), listed(world, "shop_x")) == ([], [("shop_x_data", "n1")])
+    with pytest.raises(NotFound):
+        check_removable(world.snapshot, "shop", "shop_x_data", "n1")
+
+
+def test_a_volume_that_a_service_without_tasks_mounts_is_in_use():
+    world = deployed(service("shop", "shop_data"))
+    world.run(service("bank", "shop_data", replicas=0))
+    take_down(world, "shop")
+    with pytest.raises(FailedPrecondition, match="in use by a service outside the stack"):
+        check_removable(world.snapshot, "shop", "shop_data", "n1")
+
+
+def test_a_moved_stack_starts_afresh_on_any_node_and_keeps_its_retained_copy():
+    world = deployed(service("shop", "shop_data", "shop_log"))
+    world.move("n1", "n2", "shop_data", "shop_log")
+    (record,) = world.snapshot.found_by(ManagedVolume, "volume", "shop_data")
+    world.apply([Update(replace(record, copies=(VolumeCopy("c1", node_id="n1", node_name="n1"),)))])
+    take_down(world, "shop")
+    assert listed(world) == [("shop_data", "n2"), ("shop_log", "n2")]
+    assert "pyswarm volume discard shop_data c1" in remaining_data(world.snapshot, "shop_data", "n2")
+    with pytest.raises(PermissionDenied):
+        authorize(operator_of("bank"), world.snapshot, forget_volume(world.snapshot, "shop_log", "n2").changes)
+
+    remove_all(world)
+    assert not listed(world)
+    assert [len(volume.copies) for volume in world.snapshot.all(ManagedVolume)] == [1]
+    world.run(service("shop", "shop_data", "shop_log", on="n3"))
+    assert world.nodes_of("shop_db") == ["n3"]
+    assert not required_volumes_on(world.snapshot, "n2")
