@@ -66,7 +66,7 @@ def attach(settings: Settings, detach_keys: str, no_stdin: bool, sig_proxy: bool
         return _attach(settings, name, reads_input=not no_stdin, keys=keys, signals=signals)
 
     def remote(target: str) -> int:
-        from pyswarm.cli.commands.tasks.streams import attach_to_task
+        from pyswarm.cli.commands.containers.task_streams import attach_to_task
 
         return attach_to_task(settings, target, reads_input=not no_stdin, keys=keys, signals=signals)
 

@@ -82,8 +82,8 @@ def copy_with_task(settings: Settings, request: Copy, *, container: str = "") ->
     """Copy from or to a task on any node. Return the exit status."""
     from pyswarm.cli.client.relay import connect_relay
     from pyswarm.cli.client.task_files import TaskFiles
-    from pyswarm.cli.commands.tasks.streams import run_stream
-    from pyswarm.cli.commands.tasks.unpack import unpack_untrusted
+    from pyswarm.cli.commands.containers.task_streams import run_stream
+    from pyswarm.cli.commands.containers.unpack import unpack_untrusted
 
     async def copy_files() -> int:
         if not request.is_download:

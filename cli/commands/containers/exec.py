@@ -74,7 +74,7 @@ def execute(settings: Settings, /, detach_keys: str, name: str, command: Sequenc
             return run(_execute(settings, config, keys if config.tty else None))
 
     def remote(target: str) -> int:
-        from pyswarm.cli.commands.tasks.streams import execute_in_task
+        from pyswarm.cli.commands.containers.task_streams import execute_in_task
 
         return execute_in_task(settings, target, config, keys)
 

@@ -33,10 +33,10 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import Upload
 from pyswarm.cli.projects.summary import Summary
+from pyswarm.cli.projects.summary_output import summary_json, summary_text
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
-from pyswarm.cli.view.services.project_plan import summary_json, summary_text
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.human import size
 from pyswarm.proto.errors import FailedPrecondition, SwarmError

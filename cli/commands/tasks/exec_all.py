@@ -11,8 +11,8 @@ from typing import IO, Final, NamedTuple
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.relay import MESSAGE_BYTES_MAX, RelayClient, RelayStream, StreamBroken, connect_relay, sending
 from pyswarm.cli.client.run import run
+from pyswarm.cli.commands.containers.task_streams import EXIT_BROKEN_STREAM
 from pyswarm.cli.commands.shared import echo_stderr
-from pyswarm.cli.commands.tasks.streams import EXIT_BROKEN_STREAM
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks

@@ -23,7 +23,7 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.loader import comments, documents
 from pyswarm.cli.compose.project import command_lines, composition, trees
 from pyswarm.cli.dashboard.pages.urls import parse_url
-from pyswarm.cli.flags import env_file, networks, publish, reboot_window, shell_words, since, users, values, words
+from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, users, values, words
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
 from pyswarm.common import audit_record, printable, problems, procfs
 from pyswarm.common.backup import backup_file
@@ -61,6 +61,7 @@ from pyswarm.common.values import (
     logins,
     object_name,
     ports,
+    reboot_window,
     route_options,
     routes,
     signals,
@@ -229,7 +230,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         ["10.0.0.0/8"], ranges=(), gateways=[text], auxiliary={}
     ),
     "cli/flags/cluster_volumes.py:parse_cluster_options": lambda text: parse_cluster_options(text.split("\n"), {}),
-    "cli/flags/reboot_window.py:parse_window": lambda text: reboot_window.parse_window(text, time_zone="UTC"),
+    "common/values/reboot_window.py:parse_window": lambda text: reboot_window.parse_window(text, time_zone="UTC"),
     "cli/flags/since.py:parse_since": lambda text: since.parse_since(text, now=0.0),
     "cli/flags/values.py:parse_labels": lambda text: values.parse_labels(text.split("\n")),
     "cli/flags/values.py:parse_env": lambda text: values.parse_env(text.split("\n"), {}),
