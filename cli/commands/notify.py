@@ -16,8 +16,8 @@ from pyswarm.cli.commands.shared import (
     echo_stderr,
     format_option,
     quiet_option,
-    read_text,
 )
+from pyswarm.cli.input_files import read_text
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.destinations import DESTINATION_COLUMNS, destination_row

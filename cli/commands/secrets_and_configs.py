@@ -21,10 +21,10 @@ from pyswarm.cli.commands.shared import (
     object_format_option,
     parse_filters,
     quiet_option,
-    read_bytes,
     run_for_each,
 )
 from pyswarm.cli.flags.values import parse_labels
+from pyswarm.cli.input_files import read_bytes
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.settings import Settings, pass_settings

@@ -2,10 +2,8 @@
 
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import nullcontext
-from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -16,14 +14,11 @@ from pyswarm.cli.view.table import Column, Row, render_list
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line, escape_message
-from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 
 Command = Callable[..., Any]
 T = TypeVar("T")
 
-TEXT_BYTES_MAX: Final = 4 * 1024**2
-"""Size limit for stack files and env files."""
 
 format_option = click.option(
     "--format",
@@ -193,38 +188,6 @@ def tail_count(tail: str) -> int:
     if tail != "all" and not (tail.isascii() and tail.isdigit() and len(tail) <= 9):
         raise InvalidArgument(f'invalid number of lines "{tail}"', remedy="Specify a number, or `all`.")
     return -1 if tail == "all" else int(tail)
-
-
-def read_bytes(file: str, *, max_bytes: int) -> bytes:
-    """Read a file, or standard input (`-`). Raises InvalidArgument, OSError.
-
-    Stops reading at the limit, so that a wrong file name cannot exhaust memory.
-    """
-    with nullcontext(sys.stdin.buffer) if file == "-" else Path(file).open("rb") as source:
-        content = source.read(max_bytes + 1)
-    if len(content) > max_bytes:
-        name = "<stdin>" if file == "-" else file
-        raise InvalidArgument(f"{name} is larger than {max_bytes:,} bytes", remedy="Check that it is the right file.")
-    return content
-
-
-def read_text(file: str, *, max_bytes: int = TEXT_BYTES_MAX) -> str:
-    """Read a file in UTF-8, or in UTF-16 as Windows PowerShell writes it. Raises InvalidArgument, OSError."""
-    content = read_bytes(file, max_bytes=max_bytes)
-    encoding = encoding_of(content)
-    try:
-        return content.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = content[: error.start].decode(encoding, errors="ignore").count("\n") + 1
-        raise InvalidArgument(
-            f"{'<stdin>' if file == '-' else file}:{line}: the file is not UTF-8 text",
-            remedy="Check that it is the right file, and save it as UTF-8.",
-        ) from error
-
-
-def decode_token(content: bytes) -> str:
-    """Decode the token or key in a file's content, replacing bytes that cannot be decoded."""
-    return content.decode(encoding_of(content), errors="replace").strip()
 
 
 def echo_stderr(text: str) -> None:

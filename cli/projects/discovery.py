@@ -5,10 +5,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from pyswarm.cli.commands.shared import read_text
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
+from pyswarm.cli.input_files import read_text
 from pyswarm.proto.errors import InvalidArgument
 
 STDIN: Final = "-"

@@ -12,7 +12,7 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Final
 
-from pyswarm.cli.commands.shared import read_bytes
+from pyswarm.cli.input_files import read_bytes
 from pyswarm.common.docker_api.cluster.payload_json import P
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.retry import poll

@@ -14,7 +14,7 @@ import click
 
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.backup import load_or_create_key
-from pyswarm.cli.commands.shared import decode_token
+from pyswarm.cli.input_files import decode_token
 from pyswarm.common.backup.backup_file import FRAME_BYTES_MAX, BackupReader, BackupWriter, new_key, parse_key
 from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -16,8 +16,8 @@ from pyswarm.cli.commands.containers.attach import detach_keys_option
 from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
-from pyswarm.cli.commands.shared import read_text
 from pyswarm.cli.flags.env_file import parse_env_file
+from pyswarm.cli.input_files import read_text
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import InvalidArgument

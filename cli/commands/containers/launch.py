@@ -18,9 +18,10 @@ from pyswarm.cli.client.worker import have_served
 from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS
 from pyswarm.cli.commands.containers.standalone import standalone_id
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
-from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_stderr, echo_warnings, read_text
+from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_stderr, echo_warnings
 from pyswarm.cli.failure import explain
 from pyswarm.cli.flags.run.spec import STREAMS, Caller, attached_streams, new_container
+from pyswarm.cli.input_files import read_text
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.failed_start import START_FAILED_STATUS, failed_start

@@ -112,7 +112,7 @@ def top(settings: Settings, name: str, options: Sequence[str]) -> None:
         click.echo(render_list(top_rows(run(find()), _user_names(), now=SYSTEM_CLOCK.now()), TOP_COLUMNS))
 
     def remote(target: str) -> None:
-        from pyswarm.cli.commands.tasks.top import print_processes
+        from pyswarm.cli.commands.containers.task_streams import print_processes
 
         print_processes(settings, target)
 

@@ -18,8 +18,9 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import address_options, decode_token, echo_stderr, read_bytes
+from pyswarm.cli.commands.shared import address_options, echo_stderr
 from pyswarm.cli.flags.ca import external_ca_option, restored_ca_options
+from pyswarm.cli.input_files import decode_token, read_bytes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.after_restore import paused_automation_text
 from pyswarm.cli.view.cluster.membership import restored, stranded_volumes_text

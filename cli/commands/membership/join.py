@@ -14,9 +14,10 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_option_set
-from pyswarm.cli.commands.shared import address_options, decode_token, echo_stderr, echo_warnings, read_bytes
+from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
+from pyswarm.cli.input_files import decode_token, read_bytes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import joined
 from pyswarm.common.node.addresses import (

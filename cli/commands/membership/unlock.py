@@ -11,7 +11,8 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import decode_token, echo_stderr
+from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.input_files import decode_token
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.common.pki.unlock_key import parse_unlock_key

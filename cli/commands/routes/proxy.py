@@ -9,8 +9,9 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.routes import ProxyInfo, RoutesClient
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
-from pyswarm.cli.commands.shared import echo_objects, echo_warnings, object_format_option, read_text
+from pyswarm.cli.commands.shared import echo_objects, echo_warnings, object_format_option
 from pyswarm.cli.flags.types import COUNT, Parsed
+from pyswarm.cli.input_files import read_text
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.routes import acme_email_warnings, proxy_json, proxy_pretty

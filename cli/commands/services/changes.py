@@ -14,10 +14,11 @@ from pyswarm.cli.commands.following import follow_unless_detached, run_and_follo
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
-from pyswarm.cli.commands.shared import echo_each_failure, echo_warnings, read_text, run_for_each
+from pyswarm.cli.commands.shared import echo_each_failure, echo_warnings, run_for_each
 from pyswarm.cli.flags.privileges import inline_seccomp_profiles
 from pyswarm.cli.flags.service_spec import changed_spec, scaled
 from pyswarm.cli.flags.values import parse_preference, parse_scale
+from pyswarm.cli.input_files import read_text
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.records import ServiceRow

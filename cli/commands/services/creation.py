@@ -11,11 +11,12 @@ from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
-from pyswarm.cli.commands.shared import echo_warnings, read_text
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.flags.privileges import inline_seccomp_profiles
 from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.flags.values import parse_preference
+from pyswarm.cli.input_files import read_text
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.local_images import split_reference

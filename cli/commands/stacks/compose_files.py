@@ -6,10 +6,11 @@ from pathlib import Path
 
 import click
 
-from pyswarm.cli.commands.shared import echo_warnings, read_bytes, read_text
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose import StackData, StackFile, parse_dot_env, parse_stack
 from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
+from pyswarm.cli.input_files import read_bytes, read_text
 from pyswarm.cli.records import StackChange
 from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile

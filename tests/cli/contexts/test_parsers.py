@@ -6,9 +6,9 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.cli.commands.shared import decode_token
 from pyswarm.cli.contexts.addresses import parse_address, parse_ssh_destination
 from pyswarm.cli.contexts.credentials import Credentials, format_credentials, parse_credentials
+from pyswarm.cli.input_files import decode_token
 from pyswarm.proto.errors import InvalidArgument
 
 

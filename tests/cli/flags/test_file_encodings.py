@@ -7,8 +7,8 @@ import pytest
 from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 
 from pyswarm.cli.commands.membership import backup
-from pyswarm.cli.commands.shared import decode_token
 from pyswarm.cli.flags.env_file import parse_env_file
+from pyswarm.cli.input_files import decode_token
 from pyswarm.common.backup.backup_file import new_key
 from pyswarm.common.pki.unlock_key import format_unlock_key
 
