@@ -53,7 +53,7 @@ async def follow_unless_detached(
 ) -> None:
     """Wait for the services to converge unless `detach` is set, then print the routes of the `routed` services."""
     if routed:
-        from pyswarm.cli.commands.routes.deployed import echo_acme_terms, echo_routes
+        from pyswarm.cli.commands.deployed_routes import echo_acme_terms, echo_routes
 
         if not stack:  # the response to a stack deploy already includes the CA's terms
             await echo_acme_terms(client, routed)

@@ -13,9 +13,7 @@ from pyswarm.cli.client.node_storage import query_nodes
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.shared import echo_each_failure, echo_list, echo_warnings, parse_filters
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.table import natural_key, render_list
-from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
-from pyswarm.cli.view.volumes.node_storage import (
+from pyswarm.cli.view.node_storage import (
     NODE_TOTALS_COLUMNS,
     NODE_VOLUME_COLUMNS,
     TYPES,
@@ -23,6 +21,8 @@ from pyswarm.cli.view.volumes.node_storage import (
     node_volume_rows,
     with_managed_volumes,
 )
+from pyswarm.cli.view.table import natural_key, render_list
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.cli.view.volumes.retained_copies import copy_totals, old_copy_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters

@@ -203,7 +203,7 @@ async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, deta
         base_name = response.name.rpartition(".")[0]
         routed = {service.spec.name for service in services if base_name in route_secret_names(service.spec)}
         if routed and kind == "secret":  # the old passwords work until the proxy has reloaded
-            from pyswarm.cli.commands.routes.deployed import echo_routes
+            from pyswarm.cli.commands.deployed_routes import echo_routes
 
             with continues_in_background():
                 await echo_routes(client, routed, quiet=True)

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from functools import partial
 
-from pyswarm.cli.compose.containers.limits import with_container_limits
+from pyswarm.cli.compose.container_limits import with_container_limits
 from pyswarm.cli.compose.document import Scalar, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import (

@@ -22,7 +22,7 @@ from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.log_lines import segments_of
 from pyswarm.cli.dashboard.mirror import Mirror, error_text, pause_after
 from pyswarm.cli.view.cluster.raft import raft_json
-from pyswarm.cli.view.volumes.node_storage import node_volume_rows
+from pyswarm.cli.view.node_storage import node_volume_rows
 from pyswarm.common.audit_record import Record, parse_line
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters

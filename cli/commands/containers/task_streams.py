@@ -1,4 +1,4 @@
-"""Connect this command's standard streams to a process in a task on any node."""
+"""Reach a task on any node: connect the standard streams to a process in it, or list its processes."""
 
 import sys
 from collections.abc import Coroutine, Sequence

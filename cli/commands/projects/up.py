@@ -220,7 +220,7 @@ async def _finish(
     ]
     overview = None
     if routes and options.wait:
-        from pyswarm.cli.commands.routes.deployed import echo_overview, wait_until_served
+        from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 
         timeout_seconds = options.wait_seconds or _ROUTE_WAIT_SECONDS
         try:

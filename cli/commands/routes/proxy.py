@@ -153,8 +153,8 @@ def _read_ca(file: str) -> str:
 
 
 async def _update(settings: Settings, changes: Mapping[str, Any], *, resolves_image: bool, detach: bool) -> None:
+    from pyswarm.cli.commands.deployed_routes import wait_for_settings
     from pyswarm.cli.commands.following import continues_in_background
-    from pyswarm.cli.commands.routes.deployed import wait_for_settings
 
     async with connect(settings) as client:
         if resolves_image and changes.get("image"):

@@ -12,8 +12,8 @@ from lib.fakes.control import FakeControl, FakeNetworks, serving
 from lib.kubernetes_objects import a_service, a_workload, an_object, text_of
 from lib.route_samples import sample_routes
 
+from pyswarm.cli.commands import deployed_routes as deployed
 from pyswarm.cli.commands import following
-from pyswarm.cli.commands.routes import deployed
 from pyswarm.common.rpc import access
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, SwarmError

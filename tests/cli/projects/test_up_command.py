@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from pyswarm.cli.client import stack_volumes
+from pyswarm.cli.commands import deployed_routes as deployed
 from pyswarm.cli.commands.projects import pinning, planning
-from pyswarm.cli.commands.routes import deployed
 from pyswarm.cli.commands.stacks.request import StackRequest
 from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.projects.loading import ProjectOptions, load_project

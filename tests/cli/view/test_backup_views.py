@@ -3,7 +3,7 @@
 from lib.backup_samples import NOW, TROUBLED_BACKUPS
 
 from pyswarm.cli.doctor.backup_findings import copy_findings
-from pyswarm.cli.view.volumes.node_storage import with_managed_volumes
+from pyswarm.cli.view.node_storage import with_managed_volumes
 from pyswarm.common.docker_api.filters import Filters
 
 

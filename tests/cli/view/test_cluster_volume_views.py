@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import btrfs_findings, pool_findings
 from pyswarm.cli.doctor.facts import Pool
+from pyswarm.cli.view.node_storage import with_managed_volumes
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.cli.view.volumes.cluster_volumes import cluster_volume_rows, failover_notice, pool_rows, pool_warnings
 from pyswarm.cli.view.volumes.managed_volumes import history_rows, select_history_entry
-from pyswarm.cli.view.volumes.node_storage import with_managed_volumes
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.proto.errors import FailedPrecondition
