@@ -57,18 +57,20 @@ from pyswarm.manager.core.clock.monitor import ClockMonitor
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.identity_guard import DuplicateFilter
 from pyswarm.manager.core.leader.dead_nodes import remove_dead_nodes
+from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.core.leader.leadership import during_leadership, follow_addresses, lead, load_orchestration
 from pyswarm.manager.core.leader.offload import DecisionThread
 from pyswarm.manager.core.leader.root_rotation import drive_root_rotation
+from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.leader.upgrade import raise_format
 from pyswarm.manager.features.alerts.loop import drive_notifications, report_lost_leader
 from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.manager.features.backups.loop import back_up_cluster
 from pyswarm.manager.features.metrics.counters import ManagerCounters
-from pyswarm.manager.features.reboots.loop import drive_reboots, health_reader
-from pyswarm.manager.features.routes.loop import drive_routes
+from pyswarm.manager.features.reboots.loop import RebootLoop, health_reader
+from pyswarm.manager.features.routes.loop import route_loops
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
-from pyswarm.manager.features.volumes.loop import drive_volumes
+from pyswarm.manager.features.volumes.loop import VolumeLoop
 from pyswarm.manager.member.admission import Admission
 from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate
@@ -127,6 +129,7 @@ class ManagerDaemon:
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
         self._counters = ManagerCounters(self._store)
         self._pools = PoolReports()
+        self._failure_log = FailureLog(self._clock)
         self._dispatcher: Dispatcher | None = None
         self._autoscaler: Autoscaler | None = None
         self._engine: RaftEngine | None = None
@@ -154,7 +157,7 @@ class ManagerDaemon:
                 group.create_task(trim_heap_when_idle(), name="memory")
                 group.create_task(self._stop_if_duplicate(), name="duplicate-check")
                 group.create_task(self._clock_monitor.run(engine), name="clock-monitor")
-                group.create_task(self._counters.run(engine), name="metrics")
+                group.create_task(self._counters.run(engine, self._failure_log), name="metrics")
                 if self._config.join_remote:
                     await self._admission.join(self._member, self._certificate_source)
                 writer = Writer(
@@ -175,8 +178,9 @@ class ManagerDaemon:
                     send_keys=self._send_unlock_keys,
                 )
                 group.create_task(lock.run(), name="autolock")
-                lost_leader = report_lost_leader(self._store, engine, self._clock, self._config.paths.manager)
-                group.create_task(lost_leader, name="report-lost-leader")
+                directory = self._config.paths.manager
+                lost_leader = Loop("alerts", lambda _: report_lost_leader(self._store, engine, self._clock, directory))
+                group.create_task(run_loops([lost_leader], self._failure_log), name="report-lost-leader")
                 group.create_task(certificate.run(), name="certificate")
                 users = StoredUsers(self._store, engine, fetch_report=self._fetch_report, clock=self._clock)
                 group.create_task(users.run(), name="users")
@@ -466,23 +470,25 @@ class ManagerDaemon:
         alert_sources = self._alert_sources
         assert alert_sources is not None, "the servicers are built before a manager leads"
         read_health = health_reader(engine, engine.report, self._pools, self._clock)
+        store, clock = self._store, self._clock
         extra_loops = [
-            dispatcher.run,
-            lambda: self._autoscale(writer, dispatcher, decision_thread),
-            lambda: follow_addresses(engine.watch_members(), writer),
-            lambda: remove_dead_nodes(self._store, writer, engine, self._clock),
-            lambda: raise_format(engine, self._store, writer, ping=self._ping),
-            lambda: drive_root_rotation(self._store, writer, SYSTEM_ENTROPY),
-            lambda: drive_volumes(self._store, writer, self._clock, SYSTEM_ENTROPY, self._pools),
-            lambda: drive_routes(self._store, writer, self._clock, SYSTEM_ENTROPY),
-            lambda: drive_notifications(alert_sources, writer, SYSTEM_ENTROPY),
-            lambda: drive_reboots(self._store, writer, engine, self._clock, SYSTEM_ENTROPY, read_health),
-            lambda: back_up_cluster(self._store, writer, self._clock),
+            Loop("dispatcher", lambda _: dispatcher.run(self._failure_log), is_vital=True),
+            Loop("autoscaling", partial(self._autoscale, writer, dispatcher, decision_thread)),
+            Loop("manager-addresses", lambda _: follow_addresses(engine.watch_members(), writer)),
+            Loop("dead-nodes", partial(remove_dead_nodes, store, writer, engine, clock)),
+            Loop("store-format", lambda _: raise_format(engine, store, writer, ping=self._ping)),
+            Loop("root-rotation", lambda _: drive_root_rotation(store, writer, SYSTEM_ENTROPY)),
+            Loop("volumes", VolumeLoop(store, writer, clock, SYSTEM_ENTROPY, self._pools).run),
+            *route_loops(store, writer, clock, SYSTEM_ENTROPY),
+            Loop("alerts", partial(drive_notifications, alert_sources, writer, SYSTEM_ENTROPY)),
+            Loop("reboots", RebootLoop(store, writer, engine, clock, SYSTEM_ENTROPY, read_health).run),
+            Loop("backups", partial(back_up_cluster, store, writer, clock)),
         ]
         try:
             await lead(
                 entropy=SYSTEM_ENTROPY,
                 consensus=engine,
+                failure_log=self._failure_log,
                 offload=decision_thread,
                 extra_loops=extra_loops,
                 wait_until_schedulable=dispatcher.nodes.until_states_valid,
@@ -494,13 +500,15 @@ class ManagerDaemon:
             self._dispatcher = self._autoscaler = None
             self._broker.end_all()
 
-    async def _autoscale(self, writer: Writer, dispatcher: Dispatcher, offload: DecisionThread) -> None:
+    async def _autoscale(
+        self, writer: Writer, dispatcher: Dispatcher, offload: DecisionThread, failures: LoopFailures
+    ) -> None:
         """Run the autoscaler until cancelled. Its code is not imported until a service is autoscaled."""
         while not (snapshot := self._store.view).count("scale"):
             await self._store.wait_for_change(snapshot.version, ["scale"])
         from pyswarm.manager.features.autoscaling.loop import Autoscaler
 
-        self._autoscaler = Autoscaler(
+        self._autoscaler = self._autoscaler or Autoscaler(
             store=self._store, writer=writer, clock=self._clock, usage=dispatcher.usage, offload=offload
         )
-        await self._autoscaler.run()
+        await self._autoscaler.run(failures)

@@ -4,6 +4,7 @@ Holds one reference to an immutable state and swaps it on each entry. apply.py d
 holds the current state and notifies watchers. Writes go through writer.py.
 """
 
+import asyncio
 import threading
 from collections import deque
 from collections.abc import Collection, Generator, Iterable, Iterator
@@ -135,11 +136,20 @@ class Store:
             return subscription
 
     async def wait_for_change(
-        self, version: int, kinds: Collection[Kind], *, selectors: Iterable[Selector] = ()
+        self,
+        version: int,
+        kinds: Collection[Kind],
+        *,
+        selectors: Iterable[Selector] = (),
+        timeout_seconds: float | None = None,
     ) -> None:
-        """Return after a matching commit that follows `version`, or as soon as one may have been missed."""
-        with suppress(Overrun, VersionTooOld), self.watch_after(version, kinds, selectors=selectors) as commits:
-            await commits.next_batch()
+        """Return after a matching commit that follows `version`, as soon as one may have been missed, or on timeout."""
+        with (
+            suppress(Overrun, VersionTooOld, TimeoutError),
+            self.watch_after(version, kinds, selectors=selectors) as commits,
+        ):
+            async with asyncio.timeout(timeout_seconds):
+                await commits.next_batch()
 
     @property
     def watcher_count(self) -> int:

@@ -31,10 +31,12 @@ sys.path.insert(0, str(Path(__file__).parent))
 import scheduler_swarmkit as swarmkit
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.raft.single_node import SingleNodeConsensus
+from lib.strict_failures import StrictFailureLog
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.store.changes import Change, Create
@@ -114,7 +116,7 @@ async def _run(nodes: int, tasks: int, is_constrained: bool) -> tuple[float, flo
     began, spent = time.perf_counter(), time.process_time()
     assigned = 0
     async with asyncio.TaskGroup() as group:
-        scheduler = group.create_task(placing.run())
+        scheduler = group.create_task(run_loops([Loop("scheduler", placing.run)], StrictFailureLog()))
         async for commit in commits:
             tasks_seen = [event.object for event in commit.events if isinstance(event.object, Task)]
             assigned += sum(task.state is TaskState.ASSIGNED for task in tasks_seen)

@@ -1,4 +1,4 @@
-"""Run the leader's loops for exactly one term of leadership at a time, and propagate their failures."""
+"""Run the leader's loops for exactly one term of leadership at a time. runner.py supervises them."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
@@ -7,22 +7,16 @@ from typing import Any, Final
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
-from pyswarm.common.log import get_logger
-from pyswarm.common.retry import retry
+from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.core.leader.networks import clean_up_networks
 from pyswarm.manager.core.leader.offload import Offload, run_inline
 from pyswarm.manager.core.leader.roles import RoleChanges
+from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.operations.nodes import sync_manager_addresses
 from pyswarm.manager.raft.port import Consensus, Leadership, Member
-from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable
-
-log = get_logger(__name__)
-
-RETRY_SECONDS = 0.5
 
 _ORCHESTRATED_KINDS: Final[tuple[Kind, ...]] = ("service", "revision", "task")
 """A removed service leaves its revisions and tasks behind, and the next leader may have to delete them."""
@@ -67,43 +61,40 @@ async def lead(
     clock: Clock,
     entropy: Entropy,
     consensus: Consensus,
+    failure_log: FailureLog,
     offload: Offload = run_inline,
-    extra_loops: Iterable[Callable[[], Awaitable[None]]] = (),
+    extra_loops: Iterable[Loop] = (),
     wait_until_schedulable: Callable[[], Awaitable[object]] | None = None,
 ) -> None:
     """Run all of the leader's loops, and `extra_loops`, until cancelled.
 
-    The loops of `orchestrate` start with the first service, and its scheduler only after `wait_until_schedulable` has
+    The loops for services start with the first service, and the scheduler only after `wait_until_schedulable` has
     returned. Long decisions are run through `offload`.
     """
-    roles = RoleChanges(store=store, writer=writer, consensus=consensus)
-    async with asyncio.TaskGroup() as group:
-        group.create_task(roles.run(), name="role-changes")
-        group.create_task(clean_up_networks(store, writer), name="network-cleanup")
-        for run in extra_loops:
-            group.create_task(_run_loop(run), name="leader-part")
-        orchestrate = await load_orchestration(store)
-        await orchestrate(
-            store=store,
-            writer=writer,
-            clock=clock,
-            entropy=entropy,
-            offload=offload,
-            wait_until_schedulable=wait_until_schedulable,
-        )
+
+    async def orchestrate(_failures: LoopFailures) -> None:
+        loops = await load_orchestration(store)
+        await run_loops(loops(store, writer, clock, entropy, offload, wait_until_schedulable), failure_log)
+
+    core_loops = [
+        Loop("roles", RoleChanges(store=store, writer=writer, consensus=consensus).run),
+        Loop("networks", lambda _: clean_up_networks(store, writer)),
+        Loop("orchestrator", orchestrate),
+    ]
+    await run_loops([*core_loops, *extra_loops], failure_log)
 
 
-async def load_orchestration(store: Store) -> Callable[..., Awaitable[None]]:
-    """Wait until the cluster has a service, then import the orchestrator and the scheduler and return `orchestrate`.
+async def load_orchestration(store: Store) -> Callable[..., list[Loop]]:
+    """Wait until the cluster has a service, then import the orchestrator and the scheduler. Return `service_loops`.
 
     Followers call this too. Importing at an election would delay the first write, and could mix the modules of two
     releases on a node whose upgrade is installed but not yet started.
     """
     while not any(map((snapshot := store.view).count, _ORCHESTRATED_KINDS)):
         await store.wait_for_change(snapshot.version, _ORCHESTRATED_KINDS)
-    from pyswarm.manager.core.leader.loop import orchestrate
+    from pyswarm.manager.core.leader.loop import service_loops
 
-    return orchestrate
+    return service_loops
 
 
 async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: Writer) -> None:
@@ -114,17 +105,7 @@ async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: W
             addresses={member.raft_id: member.api_addr for member in current_members},
             raft_ports={member.raft_id: member.custom_raft_port for member in current_members},
         )
-        # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
-        await retry(
-            partial(writer.update, decide),
-            on=(NotLeader, Unavailable, Conflict),
-            delay=RETRY_SECONDS,
-            report=lambda error: log.warning("failed to write the managers' addresses; retrying", reason=error.message),
-        )
-
-
-async def _run_loop(run: Callable[[], Awaitable[None]]) -> None:
-    await run()
+        await writer.update(decide)
 
 
 async def _cancel_and_wait(lead_task: "asyncio.Task[None]") -> None:

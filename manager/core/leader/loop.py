@@ -1,4 +1,4 @@
-"""The leader's reconciliation loop, and `orchestrate`, which runs it together with the scheduler.
+"""The leader's reconciliation loop, and the list of the loops that act on services and tasks.
 
 Commits mark keys as dirty. A pass takes a snapshot, runs the pure deciders for each dirty key, and writes their plans.
 The loop is level-triggered: only the object that an event refers to matters, so missed and duplicate events are
@@ -17,8 +17,11 @@ from pyswarm.common.clock import RECHECK_SECONDS, Clock, JumpDetector
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.manager.core.leader.dirty import DirtySet
+from pyswarm.manager.core.leader.failures import RETRY_FAILED_SECONDS, LoopFailures
 from pyswarm.manager.core.leader.offload import Offload
+from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
+from pyswarm.manager.core.leader.steps import log_decision
 from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.core.orchestrator.moves.overcommit import evict_overcommitted
 from pyswarm.manager.core.orchestrator.reaper import reap
@@ -30,16 +33,13 @@ from pyswarm.manager.store.batch import parts
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.watch import Subscription
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable, VersionTooOld
+from pyswarm.proto.errors import VersionTooOld
 from pyswarm.proto.model.objects import Task
 
 log = get_logger(__name__)
-
-RETRY_SECONDS = 0.5
-
 
 NODES_PER_YIELD = 50
 """Nodes checked before yielding to the event loop."""
@@ -75,6 +75,8 @@ PAUSE_SECONDS_MIN = 0.01
 class LeaderLoop:
     """Reconciles and reaps while this manager leads. scheduler_loop.py places tasks; roles.py changes roles."""
 
+    _failures: LoopFailures
+
     def __init__(self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, offload: Offload) -> None:
         self._store = store
         self._writer = writer
@@ -87,18 +89,8 @@ class LeaderLoop:
         self._postponed_until: dict[str, float] = {}
         """By service, on the monotonic clock."""
 
-    async def run(self) -> None:
-        while True:
-            try:
-                await self._follow()
-            except Overrun:
-                log.warning("fell behind the store; resyncing everything")
-            except (NotLeader, Unavailable) as error:
-                # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
-                log.warning("failed to write orchestration changes; retrying", reason=error.message)
-                await asyncio.sleep(RETRY_SECONDS)
-
-    async def _follow(self) -> None:
+    async def run(self, failures: LoopFailures) -> None:
+        self._failures = failures
         dirty, jumps = DirtySet(), JumpDetector(self._clock)
         snapshot, commits = self._store.view_and_watch(
             ("service", "task", "node", "revision", "scale", "volume", "operation")
@@ -156,12 +148,15 @@ class LeaderLoop:
             await asyncio.sleep(0)  # heartbeats and API requests must not wait for all services
         snapshot, started_at = self._store.view, self._clock.monotonic()
         self._tasks_since_yield += snapshot.count_of_service(service_id) + TASKS_PER_SERVICE
-        decide = partial(self._plan_service, snapshot, service_id, dirty)
-        plan = await self._offload(decide, tasks=_estimated_tasks(snapshot, service_id))
-        self._count_decision(service_id, started_at)
-        if await self._write_revalidated(plan, service_id, snapshot, between_parts) < len(plan.changes):
-            # The store changed while we decided. Its event may not mark the service as dirty, so do that here.
-            dirty.services.add(service_id)
+        with self._failures.isolate("service", service_id):
+            decide = partial(self._plan_service, snapshot, service_id, dirty)
+            plan = await self._offload(decide, tasks=_estimated_tasks(snapshot, service_id))
+            self._count_decision(service_id, started_at)
+            if await self._write_revalidated(plan, service_id, snapshot, between_parts) < len(plan.changes):
+                # The store changed while we decided. Its event may not mark the service as dirty, so do that here.
+                dirty.services.add(service_id)
+            return
+        dirty.recheck_at[service_id] = self._clock.now() + RETRY_FAILED_SECONDS
 
     def _count_decision(self, service_id: str, started_at: float) -> None:
         ended = self._clock.monotonic()
@@ -253,8 +248,7 @@ class LeaderLoop:
                 log.debug("decision overtaken", kind=conflict.kind, id=conflict.id)
                 dirty.nodes.add(node_id)
                 return
-        if plan.changes and plan.why:
-            log.info("decided", subject=node_id, changes=len(plan.changes), why=plan.why[:300])
+        log_decision(plan, subject=node_id)
 
 
 async def _consume_commits(commits: Subscription, dirty: DirtySet, *, wait_seconds: float | None) -> None:
@@ -288,21 +282,21 @@ def _estimated_tasks(snapshot: Snapshot, service_id: str) -> int:
     return max(existing, desired)
 
 
-async def orchestrate(
-    *,
+def service_loops(
     store: Store,
     writer: Writer,
     clock: Clock,
     entropy: Entropy,
     offload: Offload,
     wait_until_schedulable: Callable[[], Awaitable[object]] | None,
-) -> None:
-    """Run the loops that act on services and tasks, until cancelled."""
-    loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload)
-    scheduler = SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload)
-    async with asyncio.TaskGroup() as group:
-        group.create_task(loop.run(), name="leader-loop")
-        group.create_task(maintain_volume_owners(store, writer, offload), name="volume-owners")
+) -> list[Loop]:
+    async def schedule(failures: LoopFailures) -> None:
         if wait_until_schedulable is not None:
             await wait_until_schedulable()
-        group.create_task(scheduler.run(), name="scheduler")
+        await SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload).run(failures)
+
+    return [
+        Loop("orchestrator", LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload).run),
+        Loop("volume-owners", lambda _: maintain_volume_owners(store, writer, offload)),
+        Loop("scheduler", schedule),
+    ]

@@ -5,17 +5,12 @@ It watches networks and attachments, and only those tasks and nodes that a delet
 
 import asyncio
 
-from pyswarm.common.log import get_logger
 from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.manager.core.leader.steps import log_decision
 from pyswarm.manager.core.operations.network_removal import plan_cleanup
-from pyswarm.manager.store.store import Overrun, Selector, Store
+from pyswarm.manager.store.store import Selector, Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable, VersionTooOld
 from pyswarm.proto.model.objects import Attachment
-
-log = get_logger(__name__)
-
-RETRY_SECONDS = 0.5
 
 PAUSE_SECONDS = 0.1
 """The interval between passes. Each scans the tasks of the networks being removed, which may be thousands."""
@@ -23,14 +18,7 @@ PAUSE_SECONDS = 0.1
 
 async def clean_up_networks(store: Store, writer: Writer) -> None:
     while True:
-        try:
-            await _round(store, writer)
-        except (Overrun, VersionTooOld):
-            log.debug("fell behind the store; rechecking networks")
-        except (NotLeader, Unavailable) as error:
-            # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
-            log.warning("failed to delete removed networks or stale attachments; retrying", reason=error.message)
-            await asyncio.sleep(RETRY_SECONDS)
+        await _round(store, writer)
 
 
 async def _round(store: Store, writer: Writer) -> None:
@@ -39,13 +27,12 @@ async def _round(store: Store, writer: Writer) -> None:
     plan, awaited = plan_cleanup(snapshot)
     if plan.changes:
         await writer.write_batch(plan.changes)
-        log.info("decided", changes=len(plan.changes), why=plan.why)
+        log_decision(plan, subject="networks")
         return
     selectors = [Selector("task", "id", task.id) for task in awaited]
     selectors += [Selector("node", "id", task.node_id) for task in awaited if task.node_id]
     nodes = {item.node_id for item in snapshot.all(Attachment) if is_standalone_id(item.container_id)}
     selectors += [Selector("node", "id", node_id) for node_id in sorted(nodes)]
-    with store.watch_after(snapshot.version, ("network", "attachment"), selectors=selectors) as commits:
-        await commits.next_batch()
+    await store.wait_for_change(snapshot.version, ("network", "attachment"), selectors=selectors)
     if awaited or nodes:
         await asyncio.sleep(PAUSE_SECONDS)

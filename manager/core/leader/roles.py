@@ -15,10 +15,11 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
+from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.watch import Subscription
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -71,16 +72,11 @@ class RoleChanges:
         self._writer = writer
         self._consensus = consensus
 
-    async def run(self) -> None:
-        while True:
-            _, commits = self._store.view_and_watch({"node"})
-            with commits:
-                try:
-                    while True:
-                        is_done = await self._try_each()
-                        await _wait_for_role_change(commits, seconds=None if is_done else RETRY_SECONDS)
-                except Overrun:
-                    log.info("missed node changes; rechecking the roles of all nodes")
+    async def run(self, _failures: LoopFailures) -> None:
+        with self._store.view_and_watch({"node"})[1] as commits:
+            while True:
+                is_done = await self._try_each()
+                await _wait_for_role_change(commits, seconds=None if is_done else RETRY_SECONDS)
 
     async def _try_each(self) -> bool:
         """Try each pending role change once, in sequence. Return whether all of them succeeded."""

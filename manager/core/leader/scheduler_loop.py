@@ -12,14 +12,14 @@ from operator import attrgetter
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
+from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.core.leader.offload import Offload, run_inline
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change
-from pyswarm.manager.store.store import Commit, Overrun, Store
+from pyswarm.manager.store.store import Commit, Store
 from pyswarm.manager.store.watch import Subscription
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
 
 log = get_logger(__name__)
 
@@ -35,8 +35,6 @@ EVENTS_PER_YIELD = 200
 FILL_SECONDS_MAX = 1.0
 """How long the first tasks of a large service may wait for the others to be created."""
 
-RETRY_SECONDS = 0.5
-
 _ID_OF = attrgetter("object.id")
 _NODE_OF = attrgetter("object.node_id")
 """Sort keys for the scheduler's changes, which are all task updates."""
@@ -49,18 +47,7 @@ class SchedulerLoop:
         self._clock = clock
         self._offload = offload
 
-    async def run(self) -> None:
-        while True:
-            try:
-                await self._follow()
-            except Overrun:
-                log.warning("the scheduler fell behind the store; resyncing everything")
-            except (NotLeader, Unavailable) as error:
-                # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
-                log.warning("failed to write task placements; retrying", reason=error.message)
-                await asyncio.sleep(RETRY_SECONDS)
-
-    async def _follow(self) -> None:
+    async def run(self, _failures: LoopFailures) -> None:
         snapshot, commits = self._store.view_and_watch(
             {"task", "node", "service", "network", "attachment", "volume", "operation"}
         )
@@ -88,11 +75,7 @@ class SchedulerLoop:
         changes = list(dict(zip(map(_ID_OF, changes), changes, strict=True)).values())
         # Group by node: the fewer nodes a Raft entry concerns, the less its indexes and streams cost.
         changes.sort(key=_NODE_OF)
-        try:
-            outcome = await self._writer.write_batch(changes, are_stamped=True)
-        except SwarmError:
-            pending.requeue(changes)
-            raise
+        outcome = await self._writer.write_batch(changes, are_stamped=True)
         for part in outcome.conflicted_parts:
             # A task changed while we decided, and its event will arrive shortly.
             log.debug("placement overtaken", kind=part.conflict.kind, id=part.conflict.id)

@@ -1,34 +1,20 @@
 """The leader's loop that records the owners of volumes. manager/core/ownership/volume_owners.py decides."""
 
-import asyncio
 from collections.abc import Iterable, Iterator
 from functools import partial
 
-from pyswarm.common.log import get_logger
 from pyswarm.manager.core.leader.offload import Offload
 from pyswarm.manager.core.ownership.volume_owners import record_owners
-from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable
 from pyswarm.proto.model.objects import Cluster, Service
 from pyswarm.proto.model.spec import mounts_of
-
-log = get_logger(__name__)
-
-RETRY_SECONDS = 0.5
 
 
 async def maintain_volume_owners(store: Store, writer: Writer, offload: Offload) -> None:
     while True:
-        try:
-            await _follow(store, writer, offload)
-        except Overrun:
-            log.debug("fell behind the store; rechecking the owners of volumes")
-        except (NotLeader, Unavailable) as error:
-            # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
-            log.warning("failed to record the owners of volumes; retrying", reason=error.message)
-            await asyncio.sleep(RETRY_SECONDS)
+        await _follow(store, writer, offload)
 
 
 async def _follow(store: Store, writer: Writer, offload: Offload) -> None:

@@ -4,6 +4,7 @@ from pathlib import Path
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
+from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
@@ -11,7 +12,7 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.alerts import Alert
 
 
-async def drive_notifications(sources: AlertSources, writer: Writer, entropy: Entropy) -> None:
+async def drive_notifications(sources: AlertSources, writer: Writer, entropy: Entropy, _failures: LoopFailures) -> None:
     """Run on the leader, until cancelled."""
     store = sources.store
 

@@ -6,21 +6,18 @@ from contextlib import suppress
 from typing import Final
 
 from pyswarm.common.clock import RECHECK_SECONDS, Clock
-from pyswarm.common.log import get_logger
-from pyswarm.manager.store.conflict import Conflict
+from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.store.kinds import Kind
-from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable
 from pyswarm.proto.model.volumes import BackupTarget
 
-log = get_logger(__name__)
+RETRY_SECONDS: Final = 60.0
+"""How long a target waits after an unexpected error. A backup that merely fails is retried as targets.py decides."""
 
-RETRY_SECONDS: Final = 5.0
 TAKEOVER_DELAY_SECONDS: Final = 30.0
 """A new leader makes a backup after this delay, because it cannot know which changes the last backup lacks."""
 
-_TARGETS: Final[tuple[Kind, ...]] = ("target",)
 _KINDS: Final[tuple[Kind, ...]] = (
     "target",
     "volume",
@@ -35,23 +32,15 @@ _KINDS: Final[tuple[Kind, ...]] = (
 )
 
 
-async def back_up_cluster(store: Store, writer: Writer, clock: Clock) -> None:
+async def back_up_cluster(store: Store, writer: Writer, clock: Clock, failures: LoopFailures) -> None:
     """Run until cancelled. Without a target, it only waits for one."""
     while True:
-        try:
-            snapshot, commits = store.view_and_watch(_TARGETS)
-            with commits:
-                if not snapshot.count("target"):
-                    await commits.next_batch()
-            await _follow(store, writer, clock)
-        except Overrun:
-            continue
-        except (NotLeader, Unavailable, Conflict) as error:
-            log.warning("failed to record a cluster backup; retrying", reason=error.message)
-            await asyncio.sleep(RETRY_SECONDS)
+        while not (snapshot := store.view).count("target"):
+            await store.wait_for_change(snapshot.version, ["target"])
+        await _follow(store, writer, clock, failures)
 
 
-async def _follow(store: Store, writer: Writer, clock: Clock) -> None:
+async def _follow(store: Store, writer: Writer, clock: Clock, failures: LoopFailures) -> None:
     """Make backups as they become due. Returns when the last target is removed."""
     from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to
     from pyswarm.manager.features.backups.targets import backup_delay_seconds, cluster_backup_due_at
@@ -60,10 +49,15 @@ async def _follow(store: Store, writer: Writer, clock: Clock) -> None:
     # When a backup is requested for each target, on the monotonic clock.
     requested = {target.id: clock.monotonic() + TAKEOVER_DELAY_SECONDS for target in snapshot.all(BackupTarget)}
 
+    retry_at: dict[str, float] = {}
+
     def seconds_until_due(target: BackupTarget) -> float:
-        now = clock.now()
-        requested_at = now + requested.get(target.id, math.inf) - clock.monotonic()
-        return cluster_backup_due_at(target, requested_at=requested_at, now=now) - now
+        now, monotonic = clock.now(), clock.monotonic()
+        with failures.isolate("target", target.id, step="schedule"):
+            requested_at = now + requested.get(target.id, math.inf) - monotonic
+            due_at = cluster_backup_due_at(target, requested_at=requested_at, now=now)
+            return max(due_at - now, retry_at.get(target.id, -math.inf) - monotonic)
+        return RETRY_SECONDS
 
     with commits:
         while store.view.count("target"):
@@ -71,8 +65,11 @@ async def _follow(store: Store, writer: Writer, clock: Clock) -> None:
             target = min(active, key=seconds_until_due, default=None)
             wait_seconds = math.inf if target is None else seconds_until_due(target)
             if target is not None and wait_seconds <= 0:
-                requested.pop(target.id, None)
-                await back_up_to(target, store, writer, clock)
+                retry_at[target.id] = clock.monotonic() + RETRY_SECONDS
+                with failures.isolate("target", target.id):
+                    await back_up_to(target, store, writer, clock)
+                    del retry_at[target.id]
+                    requested.pop(target.id, None)
                 if not commits.waiting:
                     continue
             with suppress(TimeoutError):

@@ -9,19 +9,18 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator
 from typing import Final
 
-from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import read_stat
 from pyswarm.common.rpc.server import STATUS_CODES
+from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.core.leader.leadership import during_leadership
+from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.features.metrics.outcomes import Outcomes
 from pyswarm.manager.histogram import BOUNDS_SECONDS, Histogram
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Leadership
-from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.errors import ERROR_STATUSES
 from pyswarm.proto.v1 import metrics_pb2 as pb
-
-log = get_logger(__name__)
 
 PAUSE_SECONDS: Final = 0.1
 """Commits are counted in batches, because waking a task for each would cost more than counting it."""
@@ -40,9 +39,14 @@ class ManagerCounters:
         self._leader_changes = 0
         self._leader_change_times: deque[float] = deque(maxlen=_LEADER_CHANGE_TIMES_MAX)
 
-    async def run(self, engine: RaftEngine) -> None:
+    async def run(self, engine: RaftEngine, failure_log: FailureLog) -> None:
         """Count until cancelled."""
-        await during_leadership(self._count_leaders(engine.watch_leadership()), lambda *_: self._count_outcomes())
+
+        async def count_term(_term: int, _after_outage: bool) -> None:
+            self.outcomes = Outcomes()
+            await run_loops([Loop("metrics", lambda _: self._count_outcomes())], failure_log)
+
+        await during_leadership(self._count_leaders(engine.watch_leadership()), count_term)
 
     def report(self, engine: RaftEngine, *, relay_bytes: int) -> pb.ManagerMetrics:
         stat, timings = read_stat(os.getpid()), engine.timings
@@ -74,16 +78,11 @@ class ManagerCounters:
             yield leadership
 
     async def _count_outcomes(self) -> None:
-        outcomes = self.outcomes = Outcomes()
-        while True:
-            with self._store.view_and_watch(("task", "service"))[1] as commits:
-                try:
-                    while True:
-                        for commit in await commits.next_batch():
-                            outcomes.record(commit.events, commit.snapshot)
-                        await asyncio.sleep(PAUSE_SECONDS)
-                except Overrun:
-                    log.warning("the metrics fell behind the store; some failed tasks were not counted")
+        with self._store.view_and_watch(("task", "service"))[1] as commits:
+            while True:
+                for commit in await commits.next_batch():
+                    self.outcomes.record(commit.events, commit.snapshot)
+                await asyncio.sleep(PAUSE_SECONDS)
 
 
 def _histogram_message(histogram: Histogram) -> pb.DurationHistogram:

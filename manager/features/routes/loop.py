@@ -4,20 +4,20 @@ Until a cluster has had a route, they only wait for the proxy's network, and the
 """
 
 import asyncio
-from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
+from pyswarm.manager.core.leader.failures import LoopFailures
+from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.features.routes.network import attached_services
 from pyswarm.manager.features.routes.table import all_routes, has_routes
-from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.kinds import YES, Kind
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Selector, Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.routes import PROXY_NAME, Proxy
 
@@ -30,33 +30,25 @@ PAUSE_SECONDS: Final = 0.25
 """The minimum interval between two decisions: nodes may change thousands of times a second."""
 
 
-async def drive_routes(store: Store, writer: Writer, clock: Clock, entropy: Entropy) -> None:
+def route_loops(store: Store, writer: Writer, clock: Clock, entropy: Entropy) -> list[Loop]:
+    async def certificates(failures: LoopFailures) -> None:
+        await _until_used(store)
+        from pyswarm.manager.features.routes.certificates.loop import manage_certificates
+
+        await manage_certificates(store, writer, clock, entropy, failures)
+
+    return [Loop("routes", partial(maintain_proxy, store, writer, clock, entropy)), Loop("certificates", certificates)]
+
+
+async def maintain_proxy(store: Store, writer: Writer, clock: Clock, entropy: Entropy, _failures: LoopFailures) -> None:
     """Run until cancelled."""
-    while not _has_had_routes(snapshot := store.view):
-        await store.wait_for_change(snapshot.version, ["network"])
-    from pyswarm.manager.features.routes.certificates.loop import manage_certificates
-
-    async with asyncio.TaskGroup() as group:
-        group.create_task(manage_certificates(store, writer, clock, entropy), name="route-certificates")
-        group.create_task(maintain_proxy(store, writer, clock, entropy), name="route-proxy")
-
-
-async def maintain_proxy(store: Store, writer: Writer, clock: Clock, entropy: Entropy) -> None:
-    """Run until cancelled."""
+    await _until_used(store)
     while True:
         snapshot, now = store.view, clock.now()
-        try:
-            is_updated = await reconcile_proxy(store, writer, entropy, now=now)
-        except Conflict as conflict:
-            log.debug("decision overtaken", kind=conflict.kind, id=conflict.id)
-            await asyncio.sleep(PAUSE_SECONDS)
-        except SwarmError as error:
-            log.warning("failed to update the proxy of routes; retrying", reason=error.message)
-            await asyncio.sleep(RELOAD_SECONDS)
-        else:
-            await asyncio.sleep(RELOAD_SECONDS if is_updated else PAUSE_SECONDS)
-            if not is_updated:  # a handover can depend on the files that were just written
-                await _until_changed(store, snapshot, now=now)
+        is_updated = await reconcile_proxy(store, writer, entropy, now=now)
+        await asyncio.sleep(RELOAD_SECONDS if is_updated else PAUSE_SECONDS)
+        if not is_updated:  # a handover can depend on the files that were just written
+            await _until_changed(store, snapshot, now=now)
 
 
 async def reconcile_proxy(store: Store, writer: Writer, entropy: Entropy, *, now: float) -> bool:
@@ -87,9 +79,7 @@ async def _until_changed(store: Store, snapshot: Snapshot, *, now: float) -> Non
     kinds: tuple[Kind, ...] = ("proxy", "certificate", "secret", "node") if has_routes(snapshot) else ()
     selectors = await asyncio.to_thread(_selectors, snapshot)
     timeout_seconds = await asyncio.to_thread(seconds_until_stable, snapshot, now=now)
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_seconds):
-            await store.wait_for_change(snapshot.version, kinds, selectors=selectors)
+    await store.wait_for_change(snapshot.version, kinds, selectors=selectors, timeout_seconds=timeout_seconds)
 
 
 def _selectors(snapshot: Snapshot) -> tuple[Selector, ...]:
@@ -106,6 +96,11 @@ def _selectors(snapshot: Snapshot) -> tuple[Selector, ...]:
         *(Selector("service", "id", service.id) for service in unrouted),
         *(Selector("task", "service", id) for id in sorted(awaited | sticky)),
     )
+
+
+async def _until_used(store: Store) -> None:
+    while not _has_had_routes(snapshot := store.view):
+        await store.wait_for_change(snapshot.version, ["network"])
 
 
 def _has_had_routes(snapshot: Snapshot) -> bool:

@@ -5,25 +5,21 @@ tasks. In a cluster without volume records or backup targets, it is idle until t
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
 from pyswarm.common.clock import Clock, JumpDetector
 from pyswarm.common.entropy import Entropy
-from pyswarm.common.log import get_logger
+from pyswarm.manager.core.leader.failures import LoopFailures
+from pyswarm.manager.core.leader.steps import Tenure, commit
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Plan
-from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.model.volumes import ManagedVolume
-
-log = get_logger(__name__)
 
 KINDS: Final[tuple[Kind, ...]] = ("target", "volume", "operation")
 
@@ -33,53 +29,47 @@ NODE_POLL_SECONDS: Final = 1.0
 HOUSEKEEPING_SECONDS: Final = 5.0
 """How often all volumes are checked. Polling also notices services' labels, removed nodes and a changed clock."""
 
-LOG_INTERVAL_SECONDS: Final = 60.0
-"""How often an unexpected error is logged while it lasts."""
-
-_Decide = Callable[..., Plan]
+_Decide = partial[Plan]
 """A function that takes a snapshot and `now`, and returns a plan."""
 
 
-async def drive_volumes(store: Store, writer: Writer, clock: Clock, entropy: Entropy, pools: PoolReports) -> None:
-    """Run until cancelled."""
-    pools.reset(now=clock.now())
-    loop = _VolumeLoop(store, writer, clock, entropy, pools)
-    while True:
-        snapshot, commits = store.view_and_watch(KINDS)
-        with commits, suppress(Overrun):
-            is_in_use = any(map(snapshot.count, KINDS))
-            delay_seconds = await loop.run_once() if is_in_use else None
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay_seconds):
-                    await anext(commits)
+class VolumeLoop:
+    """Serves one term of leadership."""
 
+    _failures: LoopFailures
 
-class _VolumeLoop:
     def __init__(self, store: Store, writer: Writer, clock: Clock, entropy: Entropy, pools: PoolReports) -> None:
         self._pools = pools
         self._store, self._writer, self._clock, self._entropy = store, writer, clock, entropy
-        self._started_at = self._housekeeping_at = self._moves_at = self._next_log_at = clock.monotonic()
-        self._jumps = JumpDetector(clock)
+        self._housekeeping_at = self._moves_at = clock.monotonic()
+        self._tenure, self._jumps = Tenure(clock), JumpDetector(clock)
         self._standby_options: dict[str, str] = {}
+        pools.reset(now=clock.now())
 
-    async def run_once(self) -> float:
+    async def run(self, failures: LoopFailures) -> None:
+        self._failures = failures
+        while True:
+            snapshot = self._store.view
+            delay_seconds = await self._run_once() if any(map(snapshot.count, KINDS)) else None
+            await self._store.wait_for_change(snapshot.version, KINDS, timeout_seconds=delay_seconds)
+
+    async def _run_once(self) -> float:
         """Commit the decisions that are due, and return the seconds until the next check."""
         from pyswarm.manager.features.volumes.transitions import advance, unfinished_operations
 
         clock = self._clock
         if self._jumps.has_jumped():
-            self._started_at = clock.monotonic()  # stored timestamps no longer show how long a node has been down
             self._pools.reset(now=clock.now())
         standby_options = _standby_options(self._store.view)
         if clock.monotonic() >= self._housekeeping_at or standby_options != self._standby_options:
             self._standby_options = standby_options
-            delays = [await self._commit(decide) for decide in self._housekeeping(self._store.view)]
+            delays = [await self._commit(*decision) for decision in self._housekeeping(self._store.view)]
             self._housekeeping_at = clock.monotonic() + min(HOUSEKEEPING_SECONDS, *delays)
         delays = [self._housekeeping_at - clock.monotonic()]
-        leading_since = clock.now() - (clock.monotonic() - self._started_at)
+        leading_since = self._tenure.since()
         for operation in unfinished_operations(self._store.view):
             decide = partial(advance, operation_id=operation.id, leading_since=leading_since)
-            delays += [NODE_POLL_SECONDS, await self._commit(decide)]
+            delays += [NODE_POLL_SECONDS, await self._commit(decide, "operation", operation.id)]
         if any(volume.cluster is not None for volume in self._store.view.all(ManagedVolume)):
             delays.append(await self._place())
         return max(0.0, min(delays))
@@ -100,49 +90,35 @@ class _VolumeLoop:
             self._moves_at = min(NODE_POLL_SECONDS, await self._commit(decide)) + self._clock.monotonic()
         return min(delay_seconds, self._moves_at - self._clock.monotonic())
 
-    def _housekeeping(self, snapshot: Snapshot) -> Iterator[_Decide]:
+    def _housekeeping(self, snapshot: Snapshot) -> Iterator[tuple[_Decide, Kind | None, str]]:
         from pyswarm.manager.features.volumes.cluster.housekeeping import maintain_volume
         from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
         from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
         from pyswarm.manager.features.volumes.schedule import plan_schedule
         from pyswarm.manager.features.volumes.transitions import clean_up_volume, prune_operations
 
-        yield partial(plan_schedule, new_id=self._entropy.new_id)
-        yield partial(plan_snapshots, new_id=self._entropy.new_id)
-        yield prune_operations
-        yield partial(plan_standbys, pools=self._pools)
+        yield partial(plan_schedule, new_id=self._entropy.new_id), None, ""
+        yield partial(plan_snapshots, new_id=self._entropy.new_id), None, ""
+        yield partial(prune_operations), None, ""
+        yield partial(plan_standbys, pools=self._pools), None, ""
         for volume in snapshot.all(ManagedVolume):
             if volume.copies or volume.sealed_by:
-                yield partial(clean_up_volume, volume_id=volume.id)
+                yield partial(clean_up_volume, volume_id=volume.id), "volume", volume.id
             if volume.cluster is not None:
-                yield partial(maintain_volume, volume_id=volume.id, pools=self._pools)
+                yield partial(maintain_volume, volume_id=volume.id, pools=self._pools), "volume", volume.id
 
-    async def _commit(self, decide: _Decide) -> float:
+    async def _commit(self, decide: _Decide, kind: Kind | None = None, id: str = "") -> float:
         """Write the decision's changes, if it has any, and return the seconds until it should be made again."""
         await asyncio.sleep(0)
-        try:
-            return await self._decide_and_write(decide)
-        except Exception:
-            # Raising would stop all scheduling, on every later leader too. Continue with the other volumes.
-            if self._clock.monotonic() >= self._next_log_at:
-                self._next_log_at = self._clock.monotonic() + LOG_INTERVAL_SECONDS
-                log.exception("failed to make or write a decision about volumes; retrying", decision=decide)
-            return HOUSEKEEPING_SECONDS
-
-    async def _decide_and_write(self, decide: _Decide) -> float:
-        now = self._clock.now()
-        plan = decide(self._store.view, now=now)
-        if not plan.changes:
-            return HOUSEKEEPING_SECONDS if plan.recheck_at is None else max(0.02, plan.recheck_at - now)
-        try:
+        with self._failures.isolate(kind, id, step=decide.func.__name__):
+            now = self._clock.now()
+            plan = decide(self._store.view, now=now)
+            if not plan.changes:
+                return HOUSEKEEPING_SECONDS if plan.recheck_at is None else max(0.02, plan.recheck_at - now)
             async with self._writer.serialized():
-                _, plan = await self._writer.update(lambda snapshot: decide(snapshot, now=self._clock.now()))
-        except (FailedPrecondition, Unavailable, Conflict) as error:
-            log.warning("failed to write a decision about volumes; retrying", why=plan.why, reason=error.message)
-            return NODE_POLL_SECONDS
-        if plan.changes:
-            log.info("decided", subject="volumes", changes=len(plan.changes), why=plan.why)
-        return 0.0
+                await commit(self._writer, lambda snapshot: decide(snapshot, now=self._clock.now()), subject="volumes")
+            return 0.0
+        return HOUSEKEEPING_SECONDS
 
 
 def _standby_options(snapshot: Snapshot) -> dict[str, str]:

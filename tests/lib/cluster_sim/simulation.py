@@ -24,11 +24,13 @@ from lib.cluster_sim.network_invariants import NetworkChecker
 from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.virtual_time import VirtualLoop
+from lib.strict_failures import StrictFailureLog
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.leader.leadership import lead
+from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.operations.networks import create_network
 from pyswarm.manager.core.operations.services import create_service, update_service
 from pyswarm.manager.core.orchestrator.slots import slot_key
@@ -219,7 +221,7 @@ class Simulation:
 
     def _lead(self, *, after_outage: bool = False) -> None:
         self.writer = self._new_writer()
-        self.edge = Dispatcher(
+        edge = self.edge = Dispatcher(
             store=self.store, writer=self.writer, clock=self.clock, entropy=self.entropy, after_outage=after_outage
         )
         leading = lead(
@@ -229,7 +231,8 @@ class Simulation:
             entropy=self.entropy,
             consensus=self.consensus,
             offload=self._decide_in_thread,
-            extra_loops=[self.edge.run],
+            failure_log=StrictFailureLog(),
+            extra_loops=[Loop("dispatcher", lambda failures: edge.run(failures.log), is_vital=True)],
         )
         self._leading = asyncio.create_task(leading)
         self._leading.add_done_callback(self._ended)

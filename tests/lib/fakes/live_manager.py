@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from lib.builders import a_cluster
 from lib.raft.single_node import SingleNodeConsensus
+from lib.strict_failures import StrictFailureLog
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -25,6 +26,7 @@ from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.core.leader.leadership import lead
+from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
@@ -120,7 +122,8 @@ class LiveManager:
             clock=SYSTEM_CLOCK,
             entropy=SYSTEM_ENTROPY,
             consensus=self.consensus,
-            extra_loops=[self._agents],
+            failure_log=StrictFailureLog(),
+            extra_loops=[Loop("agents", lambda _: self._agents())],
         )
         tasks = [asyncio.create_task(leading)]
         started.set_result(stop)

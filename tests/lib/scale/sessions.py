@@ -11,6 +11,7 @@ from typing import Any
 from lib.entropy import SeededEntropy
 from lib.network.expected_views import ALL_KINDS
 from lib.raft.single_node import SingleNodeConsensus
+from lib.strict_failures import StrictFailureLog
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
@@ -73,7 +74,7 @@ class Leader:
         """Be a new leader: the sessions with the one before end."""
         await self.stop()
         self.edge = Dispatcher(store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy)
-        self._running.append(self._group.create_task(self.edge.run()))
+        self._running.append(self._group.create_task(self.edge.run(StrictFailureLog())))
         await asyncio.sleep(0)
 
     async def restore(self, version: int, chunks: Iterable[bytes]) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec, with_overlay
 from lib.raft.single_node import SingleNodeConsensus
+from lib.strict_failures import StrictFailureLog
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -89,7 +90,7 @@ async def manager() -> AsyncIterator[Manager]:
     made = Manager()
     places = [with_overlay(a_node(f"n{n}", version=0), n) for n in (1, 2)]
     await made.writer.write([Create(replace(a_cluster(version=0), format=FORMAT)), *map(Create, places)])
-    leading = asyncio.create_task(lead(clock=SYSTEM_CLOCK, **made.parts))
+    leading = asyncio.create_task(lead(clock=SYSTEM_CLOCK, failure_log=StrictFailureLog(), **made.parts))
     yield made
     leading.cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -11,7 +11,6 @@ from typing import TypeVar
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
-from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.api.batched_encoding import in_batches
 from pyswarm.manager.core.dispatcher.assignments import affects_assignments, changes_logins, replaces_in_place
@@ -27,12 +26,14 @@ from pyswarm.manager.core.dispatcher.serving.report_writer import ReportWriter
 from pyswarm.manager.core.dispatcher.serving.trust_sync import TrustSync
 from pyswarm.manager.core.dispatcher.serving.wake_queue import WakeQueue
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
+from pyswarm.manager.core.leader.failures import FailureLog
+from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.orchestrator.moves.node_departures import request_drain, tasks_left_on
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline, volumes_moving_off
 from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_on
 from pyswarm.manager.features.usage.collector import UsageCollector
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import NodeRemoved, PermissionDenied
@@ -40,8 +41,6 @@ from pyswarm.proto.model.networks import FloatingAssignment
 from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Service, Task, VolumeHome
 from pyswarm.proto.model.reboots import Reboots
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
-
-log = get_logger(__name__)
 
 T = TypeVar("T")
 
@@ -111,17 +110,23 @@ class Dispatcher:
         """The managers' addresses, cached because every session sends them."""
         return self._managers
 
-    async def run(self) -> None:
-        """Run until cancelled, and then end every session."""
+    async def run(self, failure_log: FailureLog) -> None:
+        """Run until cancelled, and then end every session.
+
+        The sessions depend on what the vital loops hold in memory, so an error in one of those is raised.
+        """
+        loops = [
+            Loop("dispatcher", lambda _: self.nodes.run(), is_vital=True),
+            Loop("dispatcher", lambda _: self.reports.run(), is_vital=True),
+            Loop("dispatcher", lambda _: self._route(), is_vital=True),
+            Loop("dispatcher", lambda _: self._notify_all(), is_vital=True),
+            Loop("dispatcher", lambda _: self.networks.run(), is_vital=True),
+            Loop("images", lambda _: self.images.reassign_sources()),
+            Loop("images", lambda _: self.images.reconcile_holders()),
+            Loop("usage", lambda _: self.usage.run()),
+        ]
         try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self.nodes.run(), name="node-watch")
-                group.create_task(self.reports.run(), name="report-writer")
-                group.create_task(self._route(), name="assignment-router")
-                group.create_task(self._notify_all(), name="session-notifier")
-                group.create_task(self.networks.run(), name="network-watch")
-                group.create_task(self.images.run(), name="image-watch")
-                group.create_task(self.usage.run(), name="usage-history")
+            await run_loops(loops, failure_log)
         finally:
             try:
                 async for node_id in in_batches(tuple(self._session_listeners), at_once=SESSIONS_ENDED_PER_YIELD):
@@ -134,30 +139,27 @@ class Dispatcher:
     # -- routing commits to sessions
 
     async def _route(self) -> None:
-        while True:
-            snapshot, commits = self.store.view_and_watch()
+        """Resync every session with a snapshot, then follow the commits. Raises Overrun if it falls behind."""
+        snapshot, commits = self.store.view_and_watch()
+        with commits:
             self._managers = _managers(snapshot)
             for node in snapshot.nodes():
                 self.nodes.admitted(node)  # does nothing if the node watch already tracks the node
             self._must_notify_all.set()
             self._assign_floating_address(snapshot)
-            with commits:
-                await self.networks.begin(snapshot, self.store.history())
-                self._wake_all(WakeReason.TASKS)
-                self._recheck_format()
-                try:
+            await self.networks.begin(snapshot, self.store.history())
+            self._wake_all(WakeReason.TASKS)
+            self._recheck_format()
+            events = 0
+            async for commit in commits:
+                events += len(commit.events)
+                if events >= EVENTS_PER_YIELD:
                     events = 0
-                    async for commit in commits:
-                        events += len(commit.events)
-                        if events >= EVENTS_PER_YIELD:
-                            events = 0
-                            await asyncio.sleep(0)
-                        self.networks.follow(commit)
-                        for event in commit.events:
-                            self._route_event(event, commit.snapshot)
-                        self._assign_floating_address(commit.snapshot, commit.events)
-                except Overrun:
-                    log.warning("the dispatcher fell behind the store; resyncing every session")
+                    await asyncio.sleep(0)
+                self.networks.follow(commit)
+                for event in commit.events:
+                    self._route_event(event, commit.snapshot)
+                self._assign_floating_address(commit.snapshot, commit.events)
 
     def _route_event(self, event: Event, snapshot: Snapshot) -> None:
         if isinstance(event.object, Task):

@@ -11,22 +11,18 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.log import get_logger
 from pyswarm.common.rules.agent_features import ROOT_ROTATION
 from pyswarm.manager.core.ca.tickets import older_agents_verify_tickets, public_ticket_key, sign_ticket
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask, Dependency
 from pyswarm.manager.core.dispatcher.image_needs import ImageNeed, NodeImageState, image_needs, is_digest
 from pyswarm.manager.core.dispatcher.image_sources import SOURCES_MAX, SourceTree
+from pyswarm.manager.core.leader.steps import log_decision
 from pyswarm.manager.core.operations.cluster_images import is_up, reconcile_images
-from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable
 from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.v1 import layers_pb2 as pb
-
-log = get_logger(__name__)
 
 REASSIGN_SECONDS = 10.0
 HOLDERS_RECHECK_SECONDS = 60.0
@@ -63,11 +59,6 @@ class ImageWatch:
         self._fetching: set[ImageSession] = set()
         self._has_fetching = asyncio.Event()
         self._holders_dirty = asyncio.Event()
-
-    async def run(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._reassign_sources(), name="reassign-image-sources")
-            group.create_task(self._reconcile_holders(), name="reconcile-image-holders")
 
     @property
     def serving(self) -> list[str]:
@@ -196,7 +187,7 @@ class ImageWatch:
             if not tree:
                 del self._trees[digest, session.architecture]
 
-    async def _reassign_sources(self) -> None:
+    async def reassign_sources(self) -> None:
         while True:
             await self._has_fetching.wait()
             await asyncio.sleep(REASSIGN_SECONDS)
@@ -208,7 +199,7 @@ class ImageWatch:
 
     # -- image holders
 
-    async def _reconcile_holders(self) -> None:
+    async def reconcile_holders(self) -> None:
         wait: float | None = None
         self.recheck_holders()
         while True:
@@ -219,14 +210,9 @@ class ImageWatch:
             now = self._clock.now()
             plan = reconcile_images(self._store.view, self.serving, now=now)
             wait = None if plan.recheck_at is None else min(plan.recheck_at - now, HOLDERS_RECHECK_SECONDS)
-            try:
-                if plan.changes:
-                    await self._writer.write_batch(plan.changes)
-                    log.info("decided", changes=len(plan.changes), why=plan.why)
-            except (NotLeader, Unavailable, Conflict) as error:
-                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
-                log.warning("failed to write image holders; retrying", reason=error.message)
-                wait = 0.0
+            if plan.changes:
+                await self._writer.write_batch(plan.changes)
+                log_decision(plan, subject="image holders")
             await asyncio.sleep(HOLDERS_INTERVAL_SECONDS)
 
 

@@ -10,22 +10,19 @@ from itertools import islice
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.log import get_logger
 from pyswarm.manager.core.dispatcher.conditions import Conditions, merge_conditions
 from pyswarm.manager.core.dispatcher.networks.node_numbers import NUMBER_MAX, NodeNumbers
 from pyswarm.manager.core.dispatcher.serving.descriptions import description_for_format
+from pyswarm.manager.core.leader.runner import retry_transient
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import FORMAT, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.networks import DataPath, FloatingStatus, NetworkTrouble
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Node, NodeDescription
-
-log = get_logger(__name__)
 
 BATCH_SIZE = 200
 
@@ -120,12 +117,12 @@ class NodeWriter:
             await self._is_due.wait()
             self._is_due.clear()
             while self._dirty:
-                changes = self._next_changes(self._store.view)
-                try:
-                    await self._writer.write_batch(changes)
-                except (NotLeader, Unavailable) as error:
-                    log.warning("failed to write node status; retrying", nodes=len(changes), reason=error.message)
-                await asyncio.sleep(WRITE_INTERVAL_SECONDS if changes else 0)
+                await retry_transient(self._write_batch, "dispatcher")
+
+    async def _write_batch(self) -> None:
+        changes = self._next_changes(self._store.view)
+        await self._writer.write_batch(changes)
+        await asyncio.sleep(WRITE_INTERVAL_SECONDS if changes else 0)
 
     def _next_changes(self, snapshot: Snapshot) -> list[Change]:
         """Return the updates for one batch. A node stays dirty until the store matches."""

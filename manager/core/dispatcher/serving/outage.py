@@ -11,16 +11,15 @@ from collections.abc import Callable, Collection
 from ipaddress import ip_address
 
 from pyswarm.common.log import get_logger
+from pyswarm.manager.core.leader.runner import retry_transient
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 
 log = get_logger(__name__)
 
-RETRY_SECONDS = 0.5
 PROBE_INTERVAL_SECONDS = 2.0
 
 PROBES_PER_YIELD = 50
@@ -34,12 +33,12 @@ async def mark_unknown(
     node_ids: Collection[str], *, store: Store, writer: Writer, as_unknown: Callable[[Node], Node]
 ) -> None:
     """Replace each of the given nodes that is READY with the record that `as_unknown` returns for it."""
-    while ready := _in_state(NodeState.READY, node_ids, store):
-        try:
+
+    async def write() -> None:
+        while ready := _in_state(NodeState.READY, node_ids, store):
             await writer.write_batch([Update(as_unknown(node)) for node in ready])
-        except (NotLeader, Unavailable) as error:
-            log.warning("failed to mark nodes as unknown; retrying", nodes=len(ready), reason=error.message)
-            await asyncio.sleep(RETRY_SECONDS)
+
+    await retry_transient(write, "dispatcher")
 
 
 async def probe_until_connected(node_ids: Collection[str], *, store: Store) -> None:

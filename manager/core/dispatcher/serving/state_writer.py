@@ -9,22 +9,17 @@ from itertools import islice
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.log import get_logger
 from pyswarm.common.rules.silent_nodes import is_silent
+from pyswarm.manager.core.leader.runner import retry_transient
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState
-
-log = get_logger(__name__)
-
-RETRY_SECONDS = 0.5
 
 BATCH_SIZE = 200
 
@@ -57,13 +52,8 @@ class StateWriter:
             await self._is_due.wait()
             self._is_due.clear()
             while self._pending:
-                changes = self._next_batch()
-                try:
-                    # Independent changes: a node that comes back meanwhile invalidates only its own.
-                    await self._writer.write_batch(changes)
-                except (NotLeader, Unavailable) as error:
-                    log.warning("failed to write node states; retrying", nodes=len(changes), reason=error.message)
-                    await asyncio.sleep(RETRY_SECONDS)
+                # Independent changes: a node that comes back meanwhile invalidates only its own.
+                await retry_transient(lambda: self._writer.write_batch(self._next_batch()), "dispatcher")
 
     def _next_batch(self) -> list[Change]:
         """Return the changes for a batch of nodes, and forget the nodes that need none."""

@@ -10,7 +10,8 @@ from typing import Final
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
-from pyswarm.common.retry import retry
+from pyswarm.manager.core.leader.failures import LoopFailures
+from pyswarm.manager.core.leader.runner import retry_transient
 from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, record_removal, removals
 from pyswarm.manager.features.routes.certificates.job_process import run_in_process
 from pyswarm.manager.features.routes.certificates.jobs import (
@@ -38,11 +39,9 @@ from pyswarm.manager.features.routes.certificates.schedule import next_job
 from pyswarm.manager.features.routes.certificates.sources import is_signed_locally
 from pyswarm.manager.features.routes.table import has_routes
 from pyswarm.manager.store.changes import Change, Plan, Update
-from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Secret, Service
 from pyswarm.proto.model.routes import LOCAL_ISSUER, PROXY_NAME, HostCertificate, Proxy
@@ -54,28 +53,33 @@ JOBS_MAX: Final = 4
 _LOCAL_BATCH: Final = 20
 """Certificates signed on the event loop for one write."""
 
-_RETRY_SECONDS: Final = 0.5
 _PROXY_POLL_SECONDS: Final = 0.5
 """Polling while the proxy starts is cheaper than watching all tasks all the time."""
 
 _SLEEP_SECONDS_MAX: Final = 60.0
 """Sleeps are capped, because timers do not notice when the clock is set."""
 
-_TRANSIENT: Final = (NotLeader, Unavailable, Conflict)
-
 RunJob = Callable[[AcmeJob], Awaitable[AcmeOutcome]]
 _HostJob = CaJob | WriteRecord | RemoveRecord
 
 
 async def manage_certificates(
-    store: Store, writer: Writer, clock: Clock, entropy: Entropy, *, run_job: RunJob = run_in_process
+    store: Store,
+    writer: Writer,
+    clock: Clock,
+    entropy: Entropy,
+    failures: LoopFailures,
+    *,
+    run_job: RunJob = run_in_process,
 ) -> None:
     """Run until cancelled."""
     async with asyncio.TaskGroup() as group:
-        await _CertificateLoop(store, writer, clock, entropy, run_job, group).run()
+        await _CertificateLoop(store, writer, clock, entropy, run_job, group).run(failures)
 
 
 class _CertificateLoop:
+    _failures: LoopFailures
+
     def __init__(
         self, store: Store, writer: Writer, clock: Clock, entropy: Entropy, run_job: RunJob, group: asyncio.TaskGroup
     ) -> None:
@@ -88,11 +92,13 @@ class _CertificateLoop:
         self._changed = asyncio.Event()
         self._jobs: dict[str, _HostJob] = {}
 
-    async def run(self) -> None:
+    async def run(self, failures: LoopFailures) -> None:
+        self._failures = failures
         self._group.create_task(self._watch(), name="certificates-watch")
         while True:
             self._changed.clear()
-            recheck_at = await retry(self._reconcile, on=_TRANSIENT, delay=_RETRY_SECONDS, report=_log_failed_write)
+            # A restart would cancel the running jobs.
+            recheck_at = await retry_transient(self._reconcile, failures.feature)
             seconds = None if recheck_at == math.inf else min(recheck_at - self._clock.now(), _SLEEP_SECONDS_MAX)
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
@@ -190,7 +196,7 @@ class _CertificateLoop:
                 return record_removal(snapshot, job, outcome, now=now, jitter=jitter)
             return record_outcome(snapshot, job, outcome, now=now, jitter=jitter, new_id=self._entropy.new_id)
 
-        await retry(partial(self._writer.update, decide), on=_TRANSIENT, delay=_RETRY_SECONDS, report=_log_failed_write)
+        await retry_transient(partial(self._writer.update, decide), self._failures.feature)
         del self._jobs[job.host]
         self._changed.set()
 
@@ -199,7 +205,3 @@ def _is_relevant(object: Object | None) -> bool:
     if isinstance(object, Service):
         return bool(object.spec.endpoint_spec.routes) or object.spec.name == PROXY_NAME
     return isinstance(object, Proxy | HostCertificate | Secret)
-
-
-def _log_failed_write(error: SwarmError) -> None:
-    log.warning("failed to write the state of route certificates; retrying", reason=error.message)

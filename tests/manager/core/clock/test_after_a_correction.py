@@ -3,6 +3,7 @@
 from lib.builders import a_cluster, a_node, a_revision, a_service
 from lib.scale.sessions import SettableClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.strict_failures import strict_failures
 from msgspec.structs import replace
 
 from pyswarm.common.rpc.identity import Caller
@@ -26,7 +27,7 @@ async def test_a_schedule_goes_on_after_the_time_was_set_back():
     async with leader_of([a_cluster(), job, a_revision(job)]) as leader:
         clock = SettableClock(100 * DAY)
         parts = {"store": leader.store, "writer": leader.writer, "entropy": leader.entropy}
-        leader.start(LeaderLoop(clock=clock, offload=run_inline, **parts).run())
+        leader.start(LeaderLoop(clock=clock, offload=run_inline, **parts).run(strict_failures()))
         await time_passes(1.0)
         clock.offset = 0.0
         await time_passes(10.0)
@@ -38,7 +39,7 @@ async def test_a_node_that_just_went_down_is_not_removed_because_the_time_was_se
     cluster = replace(a_cluster(spec=ClusterSpec(remove_down_nodes_after_seconds=600.0)), format=3)
     async with leader_of([cluster]) as leader:
         clock = SettableClock()
-        leader.start(remove_dead_nodes(leader.store, leader.writer, leader.consensus, clock))
+        leader.start(remove_dead_nodes(leader.store, leader.writer, leader.consensus, clock, strict_failures()))
         await time_passes(1200.0)
         node = a_node("w1", state=NodeState.DOWN)
         await leader.write(replace(node, status=replace(node.status, changed_at=clock.now())))

@@ -6,13 +6,15 @@ from collections.abc import AsyncIterator
 import pytest
 from lib.builders import a_cluster, a_node
 from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
+from lib.strict_failures import StrictFailureLog
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.core.leader import leadership
+from pyswarm.manager.core.leader import runner
 from pyswarm.manager.core.leader.leadership import during_leadership, follow_addresses
+from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
@@ -127,7 +129,7 @@ async def test_an_error_while_stepping_down_propagates():
 
 async def test_addresses_are_written_after_leadership_was_briefly_lost(monkeypatch: pytest.MonkeyPatch):
     """Deposed while it asked whether its view is the present one, the leader's loop went down with the manager."""
-    monkeypatch.setattr(leadership, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(runner, "RETRY_SECONDS", 0.01)
     store = Store()
     group = SingleNodeConsensus(store)
     writer = Writer(group, store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
@@ -151,7 +153,9 @@ async def test_addresses_are_written_after_leadership_was_briefly_lost(monkeypat
         yield (replace(FAKE_MEMBER, api_addr="127.0.0.1:2"),)
 
     group.lose_leadership()
-    following = asyncio.create_task(follow_addresses(members(), writer))
+    following = asyncio.create_task(
+        run_loops([Loop("addresses", lambda _: follow_addresses(members(), writer))], StrictFailureLog())
+    )
     async with asyncio.timeout(TIMEOUT_SECONDS):
         await refused.wait()
         group.lead_again()

@@ -8,6 +8,7 @@ import pytest
 from lib.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
 from lib.raft.single_node import SingleNodeConsensus
 from lib.stored import until
+from lib.strict_failures import StrictFailureLog, strict_failures
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -67,6 +68,7 @@ class LeaderHarness:
                 clock=SYSTEM_CLOCK,
                 entropy=SYSTEM_ENTROPY,
                 consensus=self.consensus,
+                failure_log=StrictFailureLog(),
                 offload=offload,
                 **more,
             )
@@ -157,7 +159,7 @@ async def test_a_task_placed_in_the_entry_of_a_part_of_the_decision_stays_with_i
     loop = LeaderLoop(
         store=led.store, writer=led.writer, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY, offload=run_inline
     )  # fmt: skip
-    leading = asyncio.create_task(loop.run())
+    leading = asyncio.create_task(loop.run(strict_failures()))
     snapshot = await led.until(lambda snapshot: all(t.desired_state is TaskState.REMOVE for t in snapshot.tasks()))
     await _end(leading)
     assert [task.node_id for task in snapshot.tasks() if task.id == last.id] == ["n1"]
@@ -350,7 +352,7 @@ async def test_a_long_decision_postpones_its_own_service_and_no_other(led: Leade
         return decide()
 
     loop = LeaderLoop(store=led.store, writer=led.writer, clock=clock, entropy=SYSTEM_ENTROPY, offload=offload)
-    leading = asyncio.create_task(loop.run())
+    leading = asyncio.create_task(loop.run(strict_failures()))
     await led.create(a_service("large", replicas=large, version=0))
     await led.until(lambda snapshot: snapshot.count_of_service("large") == large)
     await led.write(Delete("task", led.tasks()[0].id, led.tasks()[0].version))

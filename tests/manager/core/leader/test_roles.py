@@ -8,6 +8,7 @@ import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service
 from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
 from lib.stored import until
+from lib.strict_failures import StrictFailureLog
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -188,7 +189,7 @@ class LeaderHarness:
         for node in demoted:
             await self.consensus.add_member(Member(f"raft-{node.id}", node.id, "127.0.0.1:1", "127.0.0.1:2"))
         parts = {"store": self.store, "writer": self.writer, "clock": SYSTEM_CLOCK, "entropy": SYSTEM_ENTROPY}
-        running = asyncio.create_task(lead(consensus=self.consensus, **parts))  # type: ignore[arg-type]
+        running = asyncio.create_task(lead(consensus=self.consensus, failure_log=StrictFailureLog(), **parts))  # type: ignore[arg-type]
         try:
             yield
         finally:

@@ -12,11 +12,14 @@ from lib.cluster_volume_world import cluster as cluster_mount
 from lib.examples import examples
 from lib.raft.single_node import SingleNodeConsensus
 from lib.stored import until
+from lib.strict_failures import StrictFailureLog
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.manager.core.leader import runner
 from pyswarm.manager.core.leader import scheduler_loop as module
+from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.core.scheduler import least_loaded
 from pyswarm.manager.core.scheduler.least_loaded import OWN_POOL_NODES_MIN
@@ -88,7 +91,7 @@ async def placed(unled: SchedulerHarness) -> AsyncIterator[SchedulerHarness]:
 
 @asynccontextmanager
 async def led(placed: SchedulerHarness) -> AsyncIterator[None]:
-    running = asyncio.create_task(placed.placing.run())
+    running = asyncio.create_task(run_loops([Loop("scheduler", placed.placing.run)], StrictFailureLog()))
     yield
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
@@ -238,7 +241,7 @@ async def test_a_reactivated_node_takes_pending_tasks(placed: SchedulerHarness):
 async def test_a_decision_that_could_not_be_written_is_made_again_and_counted_once(
     placed: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(runner, "RETRY_SECONDS", 0.01)
     await placed.write(Create(a_node("n1", memory_bytes=8 * GIB, version=0)))
     placed.consensus.lose_leadership()
     placed.consensus.lead_again()

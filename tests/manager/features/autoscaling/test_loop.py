@@ -9,11 +9,13 @@ from lib.builders import a_cluster, a_node, a_service_spec
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import NothingLeftToDo, VirtualLoop
+from lib.strict_failures import StrictFailureLog, strict_failures
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.core.leader.leadership import lead
+from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.operations.services import create_service, remove_service
 from pyswarm.manager.features.autoscaling.loop import Autoscaler
 from pyswarm.manager.features.usage.port import MeanUsage
@@ -68,7 +70,14 @@ async def leading() -> AsyncIterator[Leader]:
     await leader.writer.write((Create(replace(a_cluster(version=0), format=FORMAT)), Create(a_node(version=0))))
     parts = {"store": leader.store, "writer": leader.writer, "clock": leader.clock, "consensus": leader.consensus}
     async with asyncio.TaskGroup() as group:
-        loops = group.create_task(lead(entropy=SYSTEM_ENTROPY, extra_loops=[leader.autoscaler.run], **parts))
+        loops = group.create_task(
+            lead(
+                entropy=SYSTEM_ENTROPY,
+                failure_log=StrictFailureLog(),
+                extra_loops=[Loop("autoscaling", leader.autoscaler.run)],
+                **parts,
+            )
+        )
         yield leader
         loops.cancel()
 
@@ -123,7 +132,7 @@ def test_the_loop_has_no_timer_while_no_service_is_autoscaled(was_used: bool) ->
         if was_used:
             await leader.start_web()
             leader.on_read = leader.remove_web
-        await leader.autoscaler.run()
+        await leader.autoscaler.run(strict_failures())
 
     with pytest.raises(NothingLeftToDo):
         run(main)

@@ -6,6 +6,7 @@ import pytest
 from lib.builders import a_cluster
 from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
+from lib.strict_failures import strict_failures
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -40,7 +41,7 @@ async def test_a_new_volume_is_backed_up_to_every_target_that_is_not_paused(monk
     ]
     await writer.write([Create(target) for target in targets])
     async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
-        loop = group.create_task(back_up_cluster(store, writer, SYSTEM_CLOCK))
+        loop = group.create_task(back_up_cluster(store, writer, SYSTEM_CLOCK, strict_failures()))
         await asyncio.sleep(0)
         await writer.write([Create(ManagedVolume(id="v", name="data", node_id="n1"))])
         assert {await uploads.get(), await uploads.get()} == {"broken", "ok"}

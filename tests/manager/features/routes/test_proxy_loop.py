@@ -7,9 +7,11 @@ from lib.builders import FakeClock
 from lib.route_api import RouteApi, routed
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.strict_failures import StrictFailureLog
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.features.routes.loop import RELOAD_SECONDS, drive_routes
+from pyswarm.manager.core.leader.runner import run_loops
+from pyswarm.manager.features.routes.loop import RELOAD_SECONDS, route_loops
 from pyswarm.manager.store.changes import Delete
 from pyswarm.proto.model.routes import PROXY_NAME
 
@@ -19,7 +21,10 @@ async def test_the_proxy_follows_the_routes_at_a_limited_rate() -> None:
     api = await RouteApi.start()
     await api.writer.write((Delete("proxy", PROXY_NAME),))
     async with asyncio.TaskGroup() as group:
-        loops = group.create_task(drive_routes(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), context=Context())
+        loops = group.create_task(
+            run_loops(route_loops(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), StrictFailureLog()),
+            context=Context(),
+        )
         await elapse(60)
         assert not api.store.view.count("proxy")
 

@@ -9,17 +9,19 @@ from lib.password_hashes import BCRYPT
 from lib.route_api import NOW, PROXY, RouteApi, certificate_secret, proxy_node, routed
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.strict_failures import StrictFailureLog
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.explain.explanation import Explanation
+from pyswarm.manager.core.leader.runner import run_loops
 from pyswarm.manager.core.operations.network_removal import plan_cleanup
 from pyswarm.manager.core.operations.services import remove_service, update_service
 from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.orchestrator.updates.rolling_update import start_rollback
 from pyswarm.manager.features.routes.handover import proxy_files
-from pyswarm.manager.features.routes.loop import drive_routes
+from pyswarm.manager.features.routes.loop import route_loops
 from pyswarm.manager.features.routes.network import backend_address
 from pyswarm.manager.features.routes.ownership import PROXY_LABEL
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
@@ -292,7 +294,10 @@ async def test_the_leader_notices_a_ready_task_and_the_networks_last_service() -
         await elapse(10)
 
     async with asyncio.TaskGroup() as group:
-        loops = group.create_task(drive_routes(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), context=Context())
+        loops = group.create_task(
+            run_loops(route_loops(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), StrictFailureLog()),
+            context=Context(),
+        )
         await api.deploy("shop", BLUE)
         await run_task("shop_blue")
         await api.deploy("shop", IDLE_BLUE, GREEN)
@@ -312,7 +317,10 @@ async def test_the_leader_adds_the_redirect_without_another_event() -> None:
     api = await RouteApi.start()
     await api.writer.write((Create(Secret("own", spec=certificate_secret("shop_tls", "shop.test"))),))
     async with asyncio.TaskGroup() as group:
-        loops = group.create_task(drive_routes(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), context=Context())
+        loops = group.create_task(
+            run_loops(route_loops(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), StrictFailureLog()),
+            context=Context(),
+        )
         for fields, expected in (({"protocol": "http"}, "shop_blue:8000"), ({"certificate": "shop_tls"}, "redirect")):
             await api.deploy("shop", routed("shop_blue", "shop.test", **fields))
             await elapse(10)

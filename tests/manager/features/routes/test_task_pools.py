@@ -9,18 +9,20 @@ from lib.builders import FakeClock
 from lib.route_api import PROXY, RouteApi, proxy_node, routed
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.strict_failures import StrictFailureLog
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.explain.explanation import Explanation
+from pyswarm.manager.core.leader.runner import run_loops
 from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.features.routes import task_pools
 from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.routes.haproxy.config import render
 from pyswarm.manager.features.routes.haproxy.maps import Backend, PooledTask, TaskPool
 from pyswarm.manager.features.routes.haproxy.sticky import POOL_RULE_BYTES, TASK_BYTES
-from pyswarm.manager.features.routes.loop import drive_routes
+from pyswarm.manager.features.routes.loop import route_loops
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
 from pyswarm.manager.features.routes.status import with_route_facts
 from pyswarm.manager.store.changes import Create
@@ -148,7 +150,10 @@ async def test_the_loop_lists_a_starting_task_without_weight() -> None:
     api = await RouteApi.start()
     await api.create(sticky("shop_web", "a.test"))
     async with asyncio.TaskGroup() as group:
-        loops = group.create_task(drive_routes(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), context=Context())
+        loops = group.create_task(
+            run_loops(route_loops(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), StrictFailureLog()),
+            context=Context(),
+        )
         await elapse(10)
         service = api.service("shop_web")
         task = Task(

@@ -16,6 +16,8 @@ from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.path_queries import PathQueries
+from pyswarm.manager.core.leader.failures import FailureLog
+from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.features.volumes import loop, schedule, transitions
 from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
@@ -85,7 +87,15 @@ async def leading() -> AsyncIterator[Leader]:
         await leader.writer.write([Create(replace(node, version=0, description=description))])
     async with asyncio.TaskGroup() as group:
         task = group.create_task(
-            loop.drive_volumes(leader.store, leader.writer, leader.clock, SeededEntropy(2), leader.pools)
+            run_loops(
+                [
+                    Loop(
+                        "volumes",
+                        loop.VolumeLoop(leader.store, leader.writer, leader.clock, SeededEntropy(2), leader.pools).run,
+                    )
+                ],
+                FailureLog(leader.clock),
+            )
         )
         yield leader
         task.cancel()

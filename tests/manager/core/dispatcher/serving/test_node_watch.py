@@ -15,8 +15,8 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS, STALL_SECONDS
 from pyswarm.manager.core.dispatcher.serving import node_watch as module
-from pyswarm.manager.core.dispatcher.serving import state_writer
 from pyswarm.manager.core.dispatcher.serving.node_watch import NodeWatch, SessionOver
+from pyswarm.manager.core.leader import runner
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -66,7 +66,7 @@ class NodeWatchHarness:
 
 @pytest.fixture
 async def watched(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NodeWatchHarness]:
-    monkeypatch.setattr(state_writer, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(runner, "RETRY_SECONDS", 0.01)
     watched = NodeWatchHarness()
     nodes = [a_node(f"n{n}", state=NodeState.UNKNOWN, version=0) for n in range(5)]
     await watched.writer.write([Create(a_cluster(version=0)), *map(Create, nodes)])

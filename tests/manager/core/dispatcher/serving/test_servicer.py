@@ -7,6 +7,7 @@ from typing import Any, cast
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
 from lib.raft.single_node import SingleNodeConsensus
+from lib.strict_failures import StrictFailureLog
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -128,7 +129,7 @@ async def leader() -> AsyncIterator[Leader]:
     objects: list[Any] = [a_cluster(version=0), a_node("n1", version=0), WEB, a_revision(WEB, version=0), *tasks]
     await made.write(*map(Create, objects))
     set_caller(Caller(node_id="n1", role=Role.WORKER, expires_at=made.clock.now() + 1_000))
-    made.running = asyncio.create_task(made.edge.run())
+    made.running = asyncio.create_task(made.edge.run(StrictFailureLog()))
     await asyncio.sleep(0)
     await made.agent.open()
     yield made
@@ -400,7 +401,7 @@ async def test_a_node_stays_ready_if_its_session_precedes_its_admission_event(le
 async def test_the_sessions_of_a_deposed_leader_end_in_batches(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(edge, "SESSIONS_ENDED_PER_YIELD", 2)
     made = Leader()
-    made.running = asyncio.create_task(made.edge.run())
+    made.running = asyncio.create_task(made.edge.run(StrictFailureLog()))
     await asyncio.sleep(0)
     ended = 0
 

@@ -11,6 +11,7 @@ from lib.raft.single_node import SingleNodeConsensus
 from lib.route_api import PROXY
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.strict_failures import strict_failures
 from msgspec.structs import replace
 
 from pyswarm.manager.features.routes.certificates import jobs, loop, schedule
@@ -95,7 +96,9 @@ class World:
     async def lead(self, seconds):
         """Each call is a new leader, which knows only the store."""
         async with asyncio.TaskGroup() as group:
-            run = loop.manage_certificates(self.store, self.writer, self, self.entropy, run_job=self.run_job)
+            run = loop.manage_certificates(
+                self.store, self.writer, self, self.entropy, strict_failures(), run_job=self.run_job
+            )
             task = group.create_task(run)
             await elapse(seconds)
             task.cancel()

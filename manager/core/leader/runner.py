@@ -1,0 +1,79 @@
+"""Supervise a manager's loops, so that one that fails stops neither the others nor the manager (decision 230).
+
+A loop handles no errors of its own, except to isolate one object from the others (failures.py). The runner calls it
+again after an error, so whatever must last for the whole term belongs to an object that is created outside the call.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeVar
+
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.log import get_logger
+from pyswarm.manager.core.leader.failures import TRANSIENT_ERRORS, FailureLog, LoopFailures, Work
+from pyswarm.manager.store.conflict import Conflict
+from pyswarm.manager.store.watch import Overrun
+
+log = get_logger(__name__)
+
+T = TypeVar("T")
+
+RETRY_SECONDS: Final = 0.5
+RESTART: Final = Backoff(first_seconds=1.0, cap_seconds=30.0)
+
+
+@dataclass(frozen=True)
+class Loop:
+    feature: str
+    """The name in logs, alerts and metrics. Several loops may share it."""
+    run: Callable[[LoopFailures], Awaitable[object]]
+    """Runs until it is cancelled, or returns if nothing is left to do."""
+    is_vital: bool = False
+    """An unexpected error ends the manager, because the loop cannot start again from the store."""
+
+
+async def run_loops(loops: Iterable[Loop], failure_log: FailureLog) -> None:
+    """Run the loops until all have returned or the caller is cancelled. Raises only what a vital loop raises."""
+    async with asyncio.TaskGroup() as group:
+        for loop in loops:
+            group.create_task(_supervise(loop, failure_log), name=loop.feature)
+
+
+async def _supervise(loop: Loop, failure_log: FailureLog) -> None:
+    supervisor, restarts = asyncio.current_task(), 0
+    assert supervisor is not None
+    with failure_log.of_loop(loop.feature) as failures:
+        while True:
+            try:
+                # In a task of its own, because a task group in the loop may leave its task marked as cancelling.
+                await asyncio.create_task(retry_transient(partial(loop.run, failures), loop.feature), name=loop.feature)
+            except Exception as error:
+                if loop.is_vital:
+                    raise
+                restarts = restarts + 1 if failures.recent() else 0
+                failures.record(Work(), error)
+            else:
+                return
+            if supervisor.cancelling():
+                raise asyncio.CancelledError  # the loop failed while it was being cancelled
+            await asyncio.sleep(RESTART.delay_seconds(restarts, jitter=0.5))
+
+
+async def retry_transient(call: Callable[[], Awaitable[T]], feature: str) -> T:
+    """Return the result of `call`, repeating it after each transient error.
+
+    The runner does this for every loop. A loop calls it only where a restart would lose work, such as a result that is
+    not stored yet. If leadership is lost, the caller is cancelled soon.
+    """
+    while True:
+        try:
+            return await call()
+        except Overrun:
+            log.warning("fell behind the store; resyncing", feature=feature)
+            await asyncio.sleep(0)
+        except TRANSIENT_ERRORS as error:
+            report = log.debug if isinstance(error, Conflict) else log.warning
+            report("failed to write; retrying", feature=feature, reason=error.message)
+            await asyncio.sleep(RETRY_SECONDS)
