@@ -28,6 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+sys.path.pop(0)  # this folder, whose peers.py would hide the package `peers`
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.docker_hosts import SOCKET, WORK, boot_dockerd, inside, lab_with_image
