@@ -20,7 +20,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.fields import name_finder
 from pyswarm.proto.model.spec import spec_fields
 
-FORMAT: Final = 4
+FORMAT: Final = 5
 """The format that this version reads and writes."""
 
 AUDIT_FORMAT: Final = 3
@@ -108,6 +108,7 @@ SINCE: Final[Mapping[str, int]] = {
     "ProxySpec.dns_domains": 4,
     "AcmeOrder.dns_value": 4,
     "HostCertificate.challenge_records": 4,
+    "TaskStatus.is_checked": 5,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

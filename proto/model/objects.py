@@ -224,7 +224,8 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     the task fail, or "" if the node was not at fault. `host_ports` are the numbers that its node chose for the
     host-mode ports without a published number, in their order. `listeners` is None if its node does not report them.
     `reason` is the structured form of `err` or, without an error, of `message`. `discarded_files` is set when a task
-    ends that has written in its image mounts.
+    ends that has written in its image mounts. `is_checked` means that it runs, and has passed a health or readiness
+    check, which may be its image's.
     """
 
     state: TaskState = TaskState.NEW
@@ -239,6 +240,7 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     listeners: Listeners | None = None
     reason: StateReason | None = None
     discarded_files: WrittenFiles | None = None
+    is_checked: bool = False
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):

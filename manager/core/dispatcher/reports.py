@@ -66,6 +66,8 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             status = replace(status, host_ports=_valid_host_ports(snapshot, task, status.host_ports))
         if status.listeners is not None and not _can_store_listeners(snapshot, status.listeners):
             status = replace(status, listeners=None)
+        if status.is_checked and not can_store(snapshot, "TaskStatus.is_checked"):
+            status = replace(status, is_checked=False)
         if status.discarded_files is not None:
             status = replace(status, discarded_files=_storable_files(snapshot, status.discarded_files))
         if status.reason is not None:

@@ -180,7 +180,7 @@ class TaskController:
         """Perform one step, and return whether another may follow immediately."""
         checks = await self._health.update(group)
         if self._record.state is TaskState.RUNNING and self._record.desired <= TaskState.COMPLETE:
-            await self._listeners.begin(group)  # for a task that an earlier agent started
+            await self._listeners.begin(group)  # for a task without target ports, or that an earlier agent started
         if self._companions is not None:
             return await self._step_with_companions(self._companions, checks, group)
         return await self._perform(self._next_step(checks, is_ready=checks.is_ready), checks, group)
@@ -256,7 +256,10 @@ class TaskController:
                     return False
                 await self._publish_ports()
                 message = ReasonCode.IMAGE_FALLBACK.of(remark=self._remark) if self._remark else "started"
-                self._record_state(TaskState.RUNNING, message)
+                self._wait.end()
+                self._record.record_state(
+                    TaskState.RUNNING, message, container=self._container.latest, is_checked=checks.are_configured
+                )
             case Step.REPUBLISH:
                 await self._publish_ports()
                 self._record.record_readiness("ready again", is_shut=False, container=self._container.latest)

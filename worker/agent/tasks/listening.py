@@ -1,7 +1,8 @@
 """Wait for a newly started program to listen before it is added to load balancing, and report what it listens on.
 
 Without a health check nothing signals readiness, and early clients would be refused. Whether the reported listeners are
-the right ones is decided in `rules/served_ports.py`.
+the right ones is decided in `rules/served_ports.py`. A task with neither a check nor a target port is watched
+only until it listens on any port, which tells a deploy that the program has started.
 """
 
 import asyncio
@@ -11,7 +12,7 @@ from pyswarm.common.rules.served_ports import describe_unserved, fixed_ports, pu
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.tasks.container import TaskContainer
-from pyswarm.worker.agent.tasks.network_request import has_target_ports
+from pyswarm.worker.agent.tasks.network_request import has_target_ports, is_on_host_network
 from pyswarm.worker.agent.tasks.record import TaskRecord
 from pyswarm.worker.network.port import NetworkPort
 
@@ -25,6 +26,10 @@ WATCH_SECONDS_MAX = 30.0
 UNSERVED_WATCH_SECONDS_MIN = 0.05
 UNSERVED_WATCH_SECONDS_MAX = 10.0
 """The same bounds for a task that does not serve all its ports."""
+
+FIRST_LISTENER_SECONDS_MAX = 120.0
+FIRST_LISTENER_PAUSE_SECONDS_MIN = 0.2
+"""A task without target ports is watched for this long, at growing intervals: about 50 polls if it never listens."""
 
 _POLL_FIRST_SECONDS = 0.002
 _POLL_MAX_SECONDS = 0.1
@@ -44,7 +49,8 @@ async def until_listening(is_listening: Callable[[], Awaitable[bool]], *, should
 class ListenerWatch:
     """Keeps the listeners in a task's status up to date, and calls `changed` when they have changed.
 
-    The first result is reported together with the state RUNNING, so a task that keeps listening costs no further write.
+    With target ports, the first result is reported together with the state RUNNING, so a task that keeps listening
+    costs no further write. Without any, the start is not delayed, and a task that never listens costs no write.
     """
 
     def __init__(
@@ -55,14 +61,20 @@ class ListenerWatch:
         self._container = container
         self._changed = changed
         self._watcher: asyncio.Task[None] | None = None
-        self._may_begin = has_target_ports(record.accepted)
+        self._may_begin = not is_on_host_network(record.accepted)
 
     async def begin(self, group: asyncio.TaskGroup) -> None:
         """Start polling, unless it has already started or ended."""
-        if self._may_begin and self._container.is_running:
+        if not (self._may_begin and self._container.is_running):
+            return
+        if has_target_ports(self._record.accepted):
             self._may_begin = False
-            if await self._poll() is not None:
-                self._watcher = group.create_task(self._watch())
+            if await self._poll(self._record.status.listeners) is not None:
+                self._watcher = group.create_task(self._watch(), name="listeners")
+        elif self._record.state is TaskState.RUNNING:
+            self._may_begin = False
+            if not (self._record.status.is_checked or self._record.accepted.task.job_iteration):
+                self._watcher = group.create_task(self._watch_until_listening(), name="listeners")
 
     def end(self) -> None:
         self._may_begin = False
@@ -83,22 +95,26 @@ class ListenerWatch:
             before = self._record.status.listeners
             is_serving = before is not None and self._targets().issubset(before.ports)
             await asyncio.sleep(watch_interval_seconds(now() - changed_at, is_serving=is_serving))
-            if await self._poll() is not None and self._record.status.listeners is not before:
+            if await self._poll(before) is not None and self._record.status.listeners is not before:
                 changed_at = now()
                 self._changed()
 
-    async def _poll(self) -> Listeners | None:
+    async def _watch_until_listening(self) -> None:
+        now = asyncio.get_running_loop().time
+        began_at = now()
+        while not (reported := self._record.status.listeners or Listeners()).ports:
+            await asyncio.sleep(max((now() - began_at) / 10, FIRST_LISTENER_PAUSE_SECONDS_MIN))
+            if await self._poll(reported) is None or now() - began_at > FIRST_LISTENER_SECONDS_MAX:
+                return
+
+    async def _poll(self, reported: Listeners | None) -> Listeners | None:
         container = self._container.latest
         if container is None:
             return None
         listeners = await self._network.listeners(self._record.task_id, pid=container.pid)
         # A program that is exiting has closed its ports, which is not worth reporting.
         is_alive = self._container.is_alive and self._record.state <= TaskState.RUNNING
-        if (
-            listeners is not None
-            and is_alive
-            and listeners_differ(self._record.status.listeners, listeners, self._targets())
-        ):
+        if listeners is not None and is_alive and listeners_differ(reported, listeners, self._targets()):
             self._record.record_listeners(listeners)
         return listeners
 
@@ -120,4 +136,6 @@ def listeners_differ(reported: Listeners | None, current: Listeners, targets: Co
         return True
     reachable = set(reported.ports).symmetric_difference(current.ports)
     on_loopback = set(reported.loopback_ports).symmetric_difference(current.loopback_ports)
+    if not (targets or reported.ports):
+        return bool(reachable or fixed_ports(on_loopback))
     return bool(fixed_ports(reachable)) or not (reachable | on_loopback).isdisjoint(targets)

@@ -28,7 +28,7 @@ def network_request_of(accepted: AcceptedTask) -> NetworkRequest:
         accepted.task.id,
         addresses=tuple(addresses.values()),
         built_in=_built_in(accepted),
-        publishes=bool(accepted.ports) and _built_in(accepted) != HOST,
+        publishes=bool(accepted.ports) and not is_on_host_network(accepted),
         dns_servers=accepted.spec.container_spec.dns_servers,
         dns_search=accepted.spec.container_spec.dns_search,
         host_ports=tuple(published_ports(accepted, PublishMode.HOST)) if accepted.ports else (),
@@ -45,7 +45,7 @@ def accepts_connections(accepted: AcceptedTask) -> bool:
 
 def published_ports(accepted: AcceptedTask, mode: PublishMode | None = None) -> list[tuple[str, int, int]]:
     """Return (protocol, published, target) of each published port, or of those in `mode`; none on the host network."""
-    if _built_in(accepted) == HOST:
+    if is_on_host_network(accepted):
         return []
     ports = with_host_ports(accepted.ports, accepted.status.host_ports)
     selected = (port for port in ports if port.published_port and mode in (None, port.publish_mode))
@@ -54,7 +54,7 @@ def published_ports(accepted: AcceptedTask, mode: PublishMode | None = None) -> 
 
 def is_load_balanced(accepted: AcceptedTask) -> bool:
     """Whether a task gets load-balanced connections, through a virtual IP or the routing mesh."""
-    if _built_in(accepted) == HOST:
+    if is_on_host_network(accepted):
         return False
     return bool(accepted.task.addresses) or any(p.publish_mode is PublishMode.INGRESS for p in accepted.ports)
 
@@ -85,7 +85,11 @@ def expected_ports(accepted: AcceptedTask, exposed: Collection[int], *, routed: 
 def has_target_ports(accepted: AcceptedTask) -> bool:
     """Whether a task may get connections to a published TCP port or from the proxy."""
     is_routed = any(network.network_id == PROXY_NETWORK_ID for network in accepted.spec.networks)
-    return (is_routed or any(port.protocol == "tcp" for port in accepted.ports)) and _built_in(accepted) != HOST
+    return is_routed or any(port.protocol == "tcp" for port in accepted.ports)
+
+
+def is_on_host_network(accepted: AcceptedTask) -> bool:
+    return _built_in(accepted) == HOST
 
 
 def _built_in(accepted: AcceptedTask) -> str:

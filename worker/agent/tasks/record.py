@@ -82,6 +82,7 @@ class TaskRecord:
         container: pb.Container | None,
         node_condition: str = "",
         discarded_files: WrittenFiles | None = None,
+        is_checked: bool = False,
     ) -> None:
         """Record a state, then report it.
 
@@ -103,6 +104,7 @@ class TaskRecord:
             # An ended task's listeners are kept only if they explain why its update failed.
             listeners=self.status.listeners if state <= TaskState.RUNNING or self.unserved_ports else None,
             discarded_files=discarded_files,
+            is_checked=(is_checked or self.status.is_checked) and state is TaskState.RUNNING,
         )
         if state <= TaskState.STARTING:
             self._journal.write(replace(self.accepted, status=status))

@@ -26,6 +26,7 @@ HELD = PortWait((8000,), is_held=True)
 def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listening, "WAIT_SECONDS_MAX", 0.0)
     monkeypatch.setattr(listening, "watch_interval_seconds", lambda *_, **__: 0.005)
+    monkeypatch.setattr(listening, "FIRST_LISTENER_PAUSE_SECONDS_MIN", 0.005)
     monkeypatch.setattr(network_request, "DRAIN_SECONDS_MIN", 0.0)
 
 
@@ -52,9 +53,41 @@ async def test_a_healthy_task_reports_its_listeners_with_running_and_never_again
     assert (await driven.until(TaskState.SHUTDOWN)).listeners is None
 
 
-async def test_a_task_without_ports_is_never_looked_at(driven: TaskHarness) -> None:
+async def test_a_task_without_ports_runs_at_once_and_is_watched_until_it_listens(driven: TaskHarness) -> None:
+    driven.network.listening = Listeners()
     driven.start()
-    await driven.until(TaskState.RUNNING)
+    running = await driven.until(TaskState.RUNNING)
+    assert (running.listeners, running.is_checked) == (None, False)
+    await looked_again(driven)
+    assert driven.reports[-1] is running
+    driven.network.listening = LOOPBACK
+    await eventually(lambda: driven.reports[-1] == replace(running, listeners=LOOPBACK))
+    driven.network.listening = Listeners((50051,), (8000,))
+    await eventually(lambda: driven.reports[-1].listeners == driven.network.listening)
+    assert not [task for task in asyncio.all_tasks() if task.get_name() == "listeners"]
+
+
+async def test_a_task_that_never_listens_is_not_watched_forever(
+    driven: TaskHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listening, "FIRST_LISTENER_SECONDS_MAX", 0.05)
+    driven.network.listening = Listeners()
+    driven.start()
+    await eventually(lambda: driven.network.listener_reads > 0)
+    await eventually(lambda: not any(task.get_name() == "listeners" for task in asyncio.all_tasks()))
+    assert driven.reports[-1].listeners is None
+
+
+async def test_a_task_without_ports_reports_its_passed_check_instead_of_listeners(driven: TaskHarness) -> None:
+    check = HealthConfig(("CMD", "true"), interval_seconds=0.01)
+    container = replace(driven.accepted.spec.container_spec, healthcheck=check)
+    driven.accepted = replace(driven.accepted, spec=replace(driven.accepted.spec, container_spec=container))
+    driven.controller = driven.make()
+    driven.start()
+    assert (await driven.until(TaskState.RUNNING)).is_checked
+    assert not [task for task in asyncio.all_tasks() if task.get_name() == "listeners"]
+    driven.desire(TaskState.SHUTDOWN)
+    assert not (await driven.until(TaskState.SHUTDOWN)).is_checked
     assert not driven.network.listener_reads
 
 

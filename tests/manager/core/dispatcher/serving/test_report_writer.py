@@ -2,15 +2,17 @@
 
 import asyncio
 
+import pytest
 from lib.builders import FakeClock, a_cluster, a_task
 from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import eventually
 from msgspec.structs import replace
 
-from pyswarm.manager.core.dispatcher.reports import Report
+from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.dispatcher.serving.report_writer import ANSWERS_PER_YIELD, REPORTS_PER_WRITE, ReportWriter
 from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.objects import Listeners, TaskStatus
@@ -62,3 +64,11 @@ async def test_listeners_that_were_reported_during_an_upgrade_are_stored_after_i
         await eventually(lambda: all(task.status.listeners for task in store.view.tasks()))
         running.cancel()
     assert [task.id for task in store.view.tasks() if task.status.listeners != old.listeners] == ["t0"]
+
+
+@pytest.mark.parametrize(("format_", "is_stored"), [(4, False), (5, True)])
+def test_a_passed_check_is_stored_once_all_managers_can_read_it(format_: int, is_stored: bool) -> None:
+    task = a_task("t1", node="n1", state=TaskState.STARTING)
+    snapshot = Snapshot.of(replace(a_cluster(), format=format_), task, version=1)
+    (change,) = fold(snapshot, [Report("n1", "t1", TaskStatus(TaskState.RUNNING, is_checked=True))], now=1).changes
+    assert (change.object.state, change.object.status.is_checked) == (TaskState.RUNNING, is_stored)
