@@ -7,7 +7,7 @@ imported here; the others are imported by their factories, so that an unused fea
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import grpc.aio
 
@@ -18,9 +18,19 @@ from pyswarm.common.rpc.lazy_service import lazy_service
 from pyswarm.common.rpc.server import AddServicer
 from pyswarm.manager.api.audit.auditor import Auditor
 from pyswarm.manager.api.audit.recorder import Recorder
+from pyswarm.manager.api.control.explain import AutoscaleStatusOf
 from pyswarm.manager.api.control.servicer import ControlServicer
+from pyswarm.manager.api.discovery import DiscoveryServicer
+from pyswarm.manager.api.identity.audit import AuditServicer
 from pyswarm.manager.api.identity.ca import BootstrapServicer, CAServicer, CAStatusServicer, LocalCAServicer
+from pyswarm.manager.api.identity.root_rotation import RootRotationsServicer
+from pyswarm.manager.api.identity.user_certificates import UserBootstrapServicer
+from pyswarm.manager.api.identity.users import UsersServicer
+from pyswarm.manager.api.images import ClusterImagesServicer
 from pyswarm.manager.api.logs import LogBroker, LogBrokerServicer, LogsServicer
+from pyswarm.manager.api.needs import NeedsServicer
+from pyswarm.manager.api.networks import NetworksServicer
+from pyswarm.manager.api.overview.servicer import OverviewServicer
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
 from pyswarm.manager.api.relay.servicer import RelayServicer
@@ -28,10 +38,22 @@ from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.core.ca.signer import Signer
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.servicer import DispatcherServicer
+from pyswarm.manager.features.alerts.notifications_servicer import NotificationsServicer
+from pyswarm.manager.features.alerts.servicer import AlertsServicer
 from pyswarm.manager.features.alerts.sources import AlertSources
+from pyswarm.manager.features.backups.contents_servicer import TargetBackupsServicer
+from pyswarm.manager.features.backups.targets_servicer import BackupTargetsServicer
 from pyswarm.manager.features.metrics.counters import ManagerCounters
+from pyswarm.manager.features.metrics.servicer import MetricsServicer
 from pyswarm.manager.features.reboots.loop import health_reader
+from pyswarm.manager.features.reboots.servicer import RollingRebootsServicer
+from pyswarm.manager.features.routes.servicer import RoutesServicer
+from pyswarm.manager.features.usage.servicer import UsageServicer
+from pyswarm.manager.features.volumes.api.node_storage import NodeStorageServicer
+from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
+from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -59,10 +81,6 @@ from pyswarm.proto.v1 import (
     volume_jobs_pb2,
     volumes_pb2,
 )
-
-if TYPE_CHECKING:
-    from pyswarm.manager.api.control.explain import AutoscaleStatusOf
-    from pyswarm.manager.features.metrics.servicer import MetricsServicer
 
 
 class Services(NamedTuple):
@@ -96,7 +114,7 @@ class Servicers:
     ping: Callable[[str], Awaitable[raft_pb2.RaftPingResponse]]
     fetch_report: Callable[[str], Awaitable[raft_pb2.RaftMemberReport]]
     """Calls the manager at an address, as `ping` does."""
-    autoscale_status: "AutoscaleStatusOf"
+    autoscale_status: AutoscaleStatusOf
 
     def by_listener(self) -> Services:
         shared = [
@@ -189,9 +207,7 @@ class Servicers:
         )
 
     @cached_property
-    def _metrics(self) -> "MetricsServicer":
-        from pyswarm.manager.features.metrics.servicer import MetricsServicer
-
+    def _metrics(self) -> MetricsServicer:
         return MetricsServicer(
             self.counters,
             engine=self.engine,
@@ -226,13 +242,9 @@ class Servicers:
         return RaftMembershipServicer(consensus=self.engine, writer=self.writer, ping=self.ping)
 
     def _alerts(self) -> object:
-        from pyswarm.manager.features.alerts.servicer import AlertsServicer
-
         return AlertsServicer(self.alert_sources)
 
     def _audit(self) -> object:
-        from pyswarm.manager.api.identity.audit import AuditServicer
-
         return AuditServicer(
             auditor=self.auditor,
             recorder=self.recorder,
@@ -243,61 +255,39 @@ class Servicers:
         )
 
     def _backup_targets(self) -> object:
-        from pyswarm.manager.features.backups.targets_servicer import BackupTargetsServicer
-
         return BackupTargetsServicer(store=self.store, writer=self.writer, consensus=self.engine, clock=self.clock)
 
     def _cluster_images(self) -> object:
-        from pyswarm.manager.api.images import ClusterImagesServicer
-
         return ClusterImagesServicer(
             store=self.store, writer=self.writer, consensus=self.engine, clock=self.clock, dispatcher=self.dispatcher
         )
 
     def _discovery(self) -> object:
-        from pyswarm.manager.api.discovery import DiscoveryServicer
-
         return DiscoveryServicer(self.store, self.engine)
 
     def _needs(self) -> object:
-        from pyswarm.manager.api.needs import NeedsServicer
-
         return NeedsServicer(self.store, self.broker.questions, self.pools)
 
     def _networks(self) -> object:
-        from pyswarm.manager.api.networks import NetworksServicer
-
         return NetworksServicer(store=self.store, writer=self.writer, consensus=self.engine, entropy=SYSTEM_ENTROPY)
 
     def _node_storage(self) -> object:
-        from pyswarm.manager.features.volumes.api.node_storage import NodeStorageServicer
-
         return NodeStorageServicer(self.store, self._relay.query_storage)
 
     def _notifications(self) -> object:
-        from pyswarm.manager.features.alerts.notifications_servicer import NotificationsServicer
-
         return NotificationsServicer(store=self.store, writer=self.writer, consensus=self.engine, clock=self.clock)
 
     def _overview(self) -> object:
-        from pyswarm.manager.api.overview.servicer import OverviewServicer
-
         return OverviewServicer(self.store, self.engine, self.clock)
 
     def _rolling_reboots(self) -> object:
-        from pyswarm.manager.features.reboots.servicer import RollingRebootsServicer
-
         read_health = health_reader(self.engine, self.engine.report, self.pools, self.clock)
         return RollingRebootsServicer(consensus=self.engine, read_health=read_health, **self._common_args)
 
     def _root_rotations(self) -> object:
-        from pyswarm.manager.api.identity.root_rotation import RootRotationsServicer
-
         return RootRotationsServicer(consensus=self.engine, **self._issuer_args)
 
     def _routes(self) -> object:
-        from pyswarm.manager.features.routes.servicer import RoutesServicer
-
         return RoutesServicer(
             store=self.store,
             writer=self.writer,
@@ -308,8 +298,6 @@ class Servicers:
         )
 
     def _stack_volumes(self) -> object:
-        from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
-
         return StackVolumesServicer(
             store=self.store,
             writer=self.writer,
@@ -319,18 +307,12 @@ class Servicers:
         )
 
     def _target_backups(self) -> object:
-        from pyswarm.manager.features.backups.contents_servicer import TargetBackupsServicer
-
         return TargetBackupsServicer(consensus=self.engine, recorder=self.recorder, **self._common_args)
 
     def _usage(self) -> object:
-        from pyswarm.manager.features.usage.servicer import UsageServicer
-
         return UsageServicer(store=self.store, consensus=self.engine, clock=self.clock, dispatcher=self.dispatcher)
 
     def _user_bootstrap(self) -> object:
-        from pyswarm.manager.api.identity.user_certificates import UserBootstrapServicer
-
         return UserBootstrapServicer(
             store=self.store,
             writer=self.writer,
@@ -341,16 +323,10 @@ class Servicers:
         )
 
     def _users(self) -> object:
-        from pyswarm.manager.api.identity.users import UsersServicer
-
         return UsersServicer(consensus=self.engine, **self._common_args)
 
     def _volume_reports(self) -> object:
-        from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
-
         return VolumeReportsServicer(store=self.store, writer=self.writer, clock=self.clock, pools=self.pools)
 
     def _volumes(self) -> object:
-        from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
-
         return VolumesServicer(consensus=self.engine, pools=self.pools, **self._common_args)

@@ -2,22 +2,20 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.selection import find_services, in_stack
+from pyswarm.manager.core.operations.services import ReplicaCounts, service_counts
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import ManagerStatus, Network, Node, Service
 from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
-
-if TYPE_CHECKING:
-    from pyswarm.manager.core.operations.services import ReplicaCounts
 
 Redactor = Callable[[Any], Any]
 """Returns the part of an object that the caller is allowed to see."""
@@ -29,9 +27,7 @@ class ServiceListEncoder:
         self._networks = EncodingCache(pb.ListServicesResponse, "networks", types_pb2.Network)
 
     async def encode(self, snapshot: Snapshot, request: pb.ListServicesRequest, redact: Redactor) -> bytes:
-        from pyswarm.manager.core.operations.services import service_counts  # it imports most of the orchestrator
-
-        def with_counts() -> list[tuple[Service, "ReplicaCounts"]]:
+        def with_counts() -> list[tuple[Service, ReplicaCounts]]:
             services = in_stack(find_services(snapshot, request.ids), request.stack)
             return [(service, service_counts(snapshot, service)) for service in services]
 
@@ -48,7 +44,7 @@ class ServiceListEncoder:
         )
 
 
-def status_message(service: Service, counts: "ReplicaCounts") -> pb.ServiceStatus:
+def status_message(service: Service, counts: ReplicaCounts) -> pb.ServiceStatus:
     return pb.ServiceStatus(
         service_id=service.id, running=counts.running, desired=counts.desired, completed=counts.completed
     )

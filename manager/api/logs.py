@@ -10,8 +10,7 @@ the nodes that publish to it. The node's stream also carries the queries of `pat
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
 from contextlib import nullcontext
-from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
@@ -21,6 +20,7 @@ from pyswarm.common.rules.log_deduplication import LogDeduplicator
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.generator_task import generator_task
+from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.api.selection import find_tasks, one_service
 from pyswarm.manager.core.tasks.names import task_name
 from pyswarm.manager.raft.port import Consensus
@@ -33,9 +33,6 @@ from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc, needs_pb2
-
-if TYPE_CHECKING:
-    from pyswarm.manager.api.path_queries import PathQueries
 
 log = get_logger(__name__)
 
@@ -138,12 +135,7 @@ class LogBroker:
         """Listeners that support path queries. An older node would mistake one for a subscription."""
         self._relay_nodes: set[str] = set()
         """Listeners that support relayed streams."""
-
-    @cached_property
-    def questions(self) -> "PathQueries":
-        from pyswarm.manager.api.path_queries import PathQueries
-
-        return PathQueries(self._send_path_query, self._entropy)
+        self.questions = PathQueries(self._send_path_query, entropy)
 
     # -- the client's side
 

@@ -17,7 +17,10 @@ from pyswarm.manager.api.explain.privileges import NodePolicies
 from pyswarm.manager.api.explain.unsupported import unsupported_warnings
 from pyswarm.manager.api.explain.volume_warnings import volume_warnings
 from pyswarm.manager.api.path_queries import PathQueries
+from pyswarm.manager.features.routes.checks import certificate_version_warnings
+from pyswarm.manager.features.routes.protection import protection_warnings
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.space import limit_warnings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message
@@ -38,18 +41,11 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         snapshot = await visible_part(self._store.view, rights)
         volume_texts = await asyncio.to_thread(volume_warnings, snapshot, specs)
         if snapshot.count("volume"):
-            from pyswarm.manager.features.volumes.cluster.space import limit_warnings  # most clusters never need it
-
             volume_texts += await asyncio.to_thread(limit_warnings, snapshot, specs, self._pools)
         # These warnings are also returned with `only_volumes`, which Docker's API always sets.
         unsupported = await asyncio.to_thread(unsupported_warnings, snapshot, specs)
         unsupported += await asyncio.to_thread(unchecked_port_warnings, snapshot, specs)
         if any(spec.endpoint_spec.routes for spec in specs):
-            from pyswarm.manager.features.routes.checks import (
-                certificate_version_warnings,  # most clusters have no route
-            )
-            from pyswarm.manager.features.routes.protection import protection_warnings
-
             unsupported += await asyncio.to_thread(protection_warnings, snapshot, specs)
             unsupported += certificate_version_warnings(snapshot, specs)
         if request.only_volumes:

@@ -24,7 +24,7 @@ from pyswarm.manager.raft.conf_changes import CATCH_UP_SECONDS
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek
 from pyswarm.proto.errors import SwarmError, Unavailable
-from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, control_pb2, raft_pb2, raft_pb2_grpc
+from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, control_pb2, control_pb2_grpc, raft_pb2, raft_pb2_grpc
 
 T = TypeVar("T")
 
@@ -47,8 +47,6 @@ class Admission:
 
     async def unlock_key(self) -> Kek:
         """Return the cluster's key encryption key, which is empty without autolock."""
-        from pyswarm.proto.v1 import control_pb2_grpc  # large, and needed only to join
-
         response = await self._call_any_manager(
             lambda channel: control_pb2_grpc.ControlStub(channel).GetUnlockKey(
                 control_pb2.GetUnlockKeyRequest(), timeout=10

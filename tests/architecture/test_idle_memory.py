@@ -13,25 +13,6 @@ from pyswarm.manager.core.ca.root import new_key, self_signed_root
 _FOR_OTHERS = {"yaml", "difflib", "zoneinfo", "pyswarm.cli", "pyswarm.engine", "pyswarm.cli.compose"}
 _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
 """Loaded if a module imports protobuf's descriptors before pyswarm.proto.v1, which defers it."""
-_NOT_FOR_A_MANAGER_WITH_SERVICES = {
-    "csv",
-    "pyswarm.common.validation.specs",
-    "pyswarm.manager.api.access.elevation",
-    "pyswarm.manager.api.access.writes",
-    "pyswarm.manager.api.identity.users",
-    "pyswarm.manager.features.routes.servicer",
-    "pyswarm.manager.features.volumes.api",
-    "pyswarm.manager.api.audit.query",
-    "pyswarm.manager.api.explain",
-    "pyswarm.manager.core.operations.stacks",
-    "pyswarm.manager.features.autoscaling.decision",
-    "pyswarm.proto.v1.control_pb2_grpc",
-}
-_NOT_FOR_THE_MANAGER = _NOT_FOR_A_MANAGER_WITH_SERVICES | {
-    "pyswarm.manager.core.operations.services",
-    "pyswarm.manager.core.orchestrator.reconcile",
-    "pyswarm.manager.core.scheduler.filters",
-}
 _NOT_FOR_THE_RUNTIME = {
     "aiohttp",
     "yarl",
@@ -76,7 +57,7 @@ DAEMONS = {
     ),
     "manager.main": (
         ("manager.daemon",),
-        {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"} | _NOT_FOR_THE_MANAGER,
+        {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"},
     ),
     "agent_runtime.main": (("agent_runtime.image.store",), _OF_CERTIFICATES | _NOT_FOR_THE_RUNTIME),
 }
@@ -113,14 +94,6 @@ def test_a_runtime_with_containers_imports_no_feature_that_they_do_not_use():
     assert "container.launch" in loaded
     unused = {"container.copy_files", "container.exec.launcher", "container.logs.sinks", "image.registry.client"}
     assert loaded & {*unused, "gzip", "tarfile", "zstandard"} == set()
-
-
-@pytest.mark.long
-def test_a_manager_with_services_imports_no_feature_that_they_do_not_use():
-    command = [sys.executable, "-c", LOADED, "manager.main", "manager.daemon", "manager.core.leader.loop"]
-    loaded = set(subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()[-1].split())
-    assert "pyswarm.manager.core.orchestrator.reconcile" in loaded
-    assert loaded & _NOT_FOR_A_MANAGER_WITH_SERVICES == set()
 
 
 def test_the_runtime_starts_without_argparse_and_ca_certificates(tmp_path: Path):

@@ -1,28 +1,23 @@
 """The checks that the API applies to a caller's requests and plans (pure).
 
-Root and admins pass them all. The rules are imported when a non-admin first calls, so that a cluster without
-viewers and operators does not spend memory on them.
+Root and admins pass them all.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from pyswarm.common.specs.refusals import Refusal, raise_refusals
+from pyswarm.manager.api.access.requests import Spec, request_refusals
 from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.writes import PlanCheck
 from pyswarm.manager.features.routes.ownership import check_unmanaged, dns_secret_names
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Secret
 
-if TYPE_CHECKING:
-    from pyswarm.manager.api.access.requests import Spec
-
 
 def authorize(rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> None:
     """Raise PermissionDenied, with all reasons, unless the caller may make every one of these changes."""
     if not rights.is_admin:
-        from pyswarm.manager.api.access.writes import PlanCheck
-
         check = PlanCheck(rights, snapshot, changes)
         raise_refusals(refusal for change in changes for refusal in check.refusals(change))
 
@@ -31,17 +26,13 @@ def permitted(rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> 
     """Filter independent changes down to those that the caller may make. Used by commands that act on everything."""
     if rights.is_admin:
         return changes
-    from pyswarm.manager.api.access.writes import PlanCheck
-
     check = PlanCheck(rights, snapshot, changes)
     return [change for change in changes if next(check.refusals(change), None) is None]
 
 
-def check_request(rights: Rights, snapshot: Snapshot, specs: Sequence["Spec"]) -> None:
+def check_request(rights: Rights, snapshot: Snapshot, specs: Sequence[Spec]) -> None:
     """Raise PermissionDenied if valid specs name anything outside the caller's scope."""
     if rights.scope is not None:
-        from pyswarm.manager.api.access.requests import request_refusals
-
         raise_refusals(request_refusals(rights, snapshot, specs))
 
 

@@ -22,6 +22,7 @@ from pyswarm.common.rpc.identity import CALLER_KEY, Caller, current_caller, host
 from pyswarm.manager.api.audit.log import AuditLog, AuditLogs
 from pyswarm.manager.api.audit.operations import action_of, describe_write, name_of_node, shorten
 from pyswarm.manager.api.audit.refusal_limit import RefusalLimit
+from pyswarm.manager.api.audit.requests import describe_request
 from pyswarm.manager.store.apply import UNREADABLE, AuditPayload
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.formats import AUDIT_FORMAT
@@ -181,8 +182,6 @@ class Auditor:
 
 
 def _describe_request(snapshot: Snapshot, method: str, request: object) -> Operation:
-    from pyswarm.manager.api.audit.requests import describe_request  # most clusters refuse nothing
-
     return describe_request(snapshot, method, request)
 
 

@@ -8,9 +8,11 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
+from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.core.ca.tokens import rotate_join_token
 from pyswarm.manager.core.operations.cluster import update_cluster
+from pyswarm.manager.core.operations.floating_address import check_floating_address
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -44,8 +46,6 @@ class ClusterMethods:
         return message
 
     async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> types_pb2.Cluster:
-        from pyswarm.common.validation.specs import validate_cluster_spec
-
         spec = from_message(request.spec, ClusterSpec)
         validate_cluster_spec(spec)
         fresh_key = self._entropy.bytes(UNLOCK_KEY_BYTES)
@@ -53,8 +53,6 @@ class ClusterMethods:
         def update(snapshot: Snapshot) -> Plan:
             cluster = require_cluster(snapshot)
             if request.floating_address:
-                from pyswarm.manager.core.operations.floating_address import check_floating_address
-
                 check_floating_address(snapshot, request.floating_address)
             if request.HasField("floating_address"):
                 cluster = replace(cluster, floating_address=request.floating_address, is_floating_address_paused=False)

@@ -15,6 +15,7 @@ from pyswarm.manager.api.explain.explanation import (
 from pyswarm.manager.api.explain.history import Commits
 from pyswarm.manager.api.selection import nodes_named, one_node, one_service, resolve_task
 from pyswarm.manager.features.autoscaling.decision import AutoscaleStatus
+from pyswarm.manager.features.routes.status import with_route_facts
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -44,8 +45,6 @@ def explain(
     with rights.masking_errors():
         explanation = _explain(snapshot, name, commits, rights, autoscale_status)
     if (service := snapshot.service(explanation.id)) is not None and service.spec.endpoint_spec.routes:
-        from pyswarm.manager.features.routes.status import with_route_facts  # most clusters have no route
-
         explanation = with_route_facts(snapshot, explanation, now=now)
     return explanation if rights.scope is None else _masked(explanation, rights)
 

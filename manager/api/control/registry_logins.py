@@ -6,7 +6,7 @@ The leader's own runtime makes every registry request that needs a stored login,
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
@@ -24,10 +24,7 @@ from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, OutcomeUnknown, PermissionDenied, Unavailable, Unreachable
 from pyswarm.proto.model.logins import ANONYMOUS, Login, StoredLogin
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import runtime_pb2
-
-if TYPE_CHECKING:
-    from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeAsyncStub
+from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 
 log = get_logger(__name__)
 
@@ -112,16 +109,14 @@ class RegistryLoginMethods:
         return pb.GetRemoteImageResponse()
 
     @asynccontextmanager
-    async def _runtime(self, registry: str) -> AsyncIterator["RuntimeAsyncStub"]:
+    async def _runtime(self, registry: str) -> AsyncIterator["runtime_pb2_grpc.RuntimeAsyncStub"]:
         """Yield a stub of this node's runtime. Connection errors are reworded so as not to mislead the caller."""
-        from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
-
         no_runtime = _NoRuntime(f"cannot query registry {registry}: the leader's runtime is not running")
         if self._runtime_socket is None:
             raise no_runtime
         try:
             async with open_unix_channel(self._runtime_socket) as channel:
-                yield RuntimeStub(channel)
+                yield runtime_pb2_grpc.RuntimeStub(channel)
         except Unreachable as error:
             raise no_runtime from error
         except OutcomeUnknown as error:

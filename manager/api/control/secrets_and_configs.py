@@ -16,12 +16,15 @@ from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
 from pyswarm.manager.core.operations.payload_removal import remove_payload
+from pyswarm.manager.core.operations.secret_rotation import Rotation, prune_payloads, rotate_payload, versions_of
 from pyswarm.manager.core.operations.secrets import (
     create_payload,
     newest_config,
     newest_secret,
     relabel_payload,
 )
+from pyswarm.manager.features.routes.certificates.job_process import check_credentials
+from pyswarm.manager.features.routes.certificates.jobs import DnsCredentials
 from pyswarm.manager.features.routes.table import proxy_settings
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Delete, Plan
@@ -150,11 +153,6 @@ class PayloadMethods:
         return pb.ListConfigsResponse(configs=configs, version=snapshot.version)
 
     async def RotatePayload(self, request: pb.RotatePayloadRequest, context: Any) -> pb.RotatePayloadResponse:
-        from pyswarm.manager.core.operations.secret_rotation import (  # it imports the orchestrator
-            Rotation,
-            rotate_payload,
-        )
-
         rotation: Rotation | None = None
         rights = caller_rights()
 
@@ -181,8 +179,6 @@ class PayloadMethods:
         )
 
     async def PrunePayloads(self, request: pb.PrunePayloadsRequest, context: Any) -> pb.PrunePayloadsResponse:
-        from pyswarm.manager.core.operations.secret_rotation import prune_payloads
-
         _check_kind(request.kind)
         names: Sequence[str] = ()
         rights = caller_rights()
@@ -216,8 +212,6 @@ def _authorize_rotation(
     rights: Rights, snapshot: Snapshot, payload: Secret | Config, data: bytes, new_id: Callable[[], str]
 ) -> None:
     """Refuse unchanged content in the same way as new content, so that the answer does not confirm a guess."""
-    from pyswarm.manager.core.operations.secret_rotation import rotate_payload, versions_of
-
     newest = versions_of(snapshot, payload)[-1]
     is_unchanged = newest.spec.data == data
     if is_unchanged and isinstance(newest, Config) and rights.can_see(newest):
@@ -239,9 +233,6 @@ async def _check_dns_credentials(snapshot: Snapshot, name: str, data: bytes, rig
     except NotFound:
         return  # the rotation reports that, after a read barrier
     if secret in snapshot.secrets_named(settings.dns_secret):
-        from pyswarm.manager.features.routes.certificates.job_process import check_credentials
-        from pyswarm.manager.features.routes.certificates.jobs import DnsCredentials
-
         await check_credentials(DnsCredentials(settings.dns_provider, settings.dns_secret, secret.id, data))
 
 

@@ -2,17 +2,14 @@
 
 Each method decodes the request, calls a pure function for a plan, writes it, and encodes the response. Reads go through
 a read barrier, so they see every write acknowledged before them. All methods except `Watch` and `GetInfo` run on the
-leader; `common/rpc/forward.py` forwards them. The code for service writes, stacks, explanations, events and spec
-validation is imported at the first call that needs it.
+leader; `common/rpc/forward.py` forwards them.
 """
 
 import asyncio
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import aclosing
-from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -22,20 +19,26 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.rotation_waits import rotation_warnings
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
+from pyswarm.common.validation.specs import validate_node_spec
 from pyswarm.manager.api.access.checks import permitted
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.control.cluster import ClusterMethods, require_cluster
+from pyswarm.manager.api.control.events import stream_events
+from pyswarm.manager.api.control.explain import AutoscaleStatusOf, explain, explanation_message
 from pyswarm.manager.api.control.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.control.secrets_and_configs import PayloadMethods
+from pyswarm.manager.api.control.stacks import StackMethods
 from pyswarm.manager.api.control.tasks import TaskMethods
 from pyswarm.manager.api.control.watch import watch_events
+from pyswarm.manager.api.control.writes import WriteMethods
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node
 from pyswarm.manager.core.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.core.leader.roles import check_demotion
 from pyswarm.manager.core.operations.nodes import check_can_be_manager, remove_node
+from pyswarm.manager.core.orchestrator.moves.rebalance import PlannedMove, check_can_be_rebalanced, rebalance
 from pyswarm.manager.core.tasks.names import task_name
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
@@ -48,17 +51,8 @@ from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import types_pb2
+from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 from pyswarm.proto.version import VERSION
-
-if TYPE_CHECKING:
-    from pyswarm.manager.api.control.explain import AutoscaleStatusOf
-    from pyswarm.manager.api.control.stacks import StackMethods
-    from pyswarm.manager.api.control.writes import WriteMethods
-    from pyswarm.manager.core.orchestrator.moves.rebalance import PlannedMove
-    from pyswarm.proto.v1.control_pb2_grpc import ControlServicer as _GeneratedServicer
-else:
-    _GeneratedServicer = object  # only the type checker needs it, and its module is large
 
 log = get_logger(__name__)
 
@@ -67,8 +61,10 @@ class ControlServicer(
     ClusterMethods,
     PayloadMethods,
     RegistryLoginMethods,
+    StackMethods,
     TaskMethods,
-    _GeneratedServicer,
+    WriteMethods,
+    control_pb2_grpc.ControlServicer,
 ):
     def __init__(
         self,
@@ -79,7 +75,7 @@ class ControlServicer(
         clock: Clock,
         entropy: Entropy,
         runtime_socket: Path | None = None,
-        autoscale_status: "AutoscaleStatusOf" = lambda _: None,
+        autoscale_status: AutoscaleStatusOf = lambda _: None,
     ) -> None:
         """`runtime_socket` connects to this node's runtime, which queries registries."""
         self._store = store
@@ -134,8 +130,6 @@ class ControlServicer(
         )
 
     async def UpdateNode(self, request: pb.UpdateNodeRequest, context: Any) -> types_pb2.Node:
-        from pyswarm.common.validation.specs import validate_node_spec
-
         spec = from_message(request.spec, NodeSpec)
         validate_node_spec(spec)
         reachable = self._consensus.reachable()
@@ -176,26 +170,6 @@ class ControlServicer(
 
     # -- services
 
-    async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> types_pb2.Service:
-        return await self._writes.CreateService(request, context)
-
-    async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> types_pb2.Service:
-        return await self._writes.UpdateService(request, context)
-
-    async def RemoveService(self, request: pb.RemoveServiceRequest, context: Any) -> pb.RemoveServiceResponse:
-        return await self._writes.RemoveService(request, context)
-
-    async def Write(self, requests: AsyncIterator[pb.WriteRequest], context: Any) -> AsyncIterator[pb.WriteResponse]:
-        async with aclosing(self._writes.Write(requests, context)) as responses:
-            async for response in responses:
-                yield response
-
-    @cached_property
-    def _writes(self) -> "WriteMethods":
-        from pyswarm.manager.api.control.writes import WriteMethods
-
-        return WriteMethods(store=self._store, writer=self._writer, entropy=self._entropy, clock=self._clock)
-
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> Any:
         snapshot, rights = await self._read(), caller_rights()
         return await self._service_list.encode(await visible_part(snapshot, rights), request, rights.redact)
@@ -203,8 +177,6 @@ class ControlServicer(
     async def RebalanceServices(
         self, request: pb.RebalanceServicesRequest, context: Any
     ) -> pb.RebalanceServicesResponse:
-        from pyswarm.manager.core.orchestrator.moves.rebalance import check_can_be_rebalanced, rebalance
-
         snapshot, rights = await self._read(), caller_rights()
         services = find_services(await visible_part(snapshot, rights), request.ids)
         for service in services if request.ids else ():
@@ -224,33 +196,9 @@ class ControlServicer(
             moves=[_move_message(snapshot, move) for move in moves], version=snapshot.version
         )
 
-    # -- stacks
-
-    async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
-        return await self._stacks.ApplyStack(request, context)
-
-    async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
-        return await self._stacks.PlanStack(request, context)
-
-    async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
-        return await self._stacks.RollbackStack(request, context)
-
-    async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
-        return await self._stacks.RemoveStack(request, context)
-
-    @cached_property
-    def _stacks(self) -> "StackMethods":
-        from pyswarm.manager.api.control.stacks import StackMethods
-
-        return StackMethods(
-            store=self._store, writer=self._writer, consensus=self._consensus, entropy=self._entropy, clock=self._clock
-        )
-
     # -- explaining, backup
 
     async def Explain(self, request: pb.ExplainRequest, context: Any) -> pb.Explanation:
-        from pyswarm.manager.api.control.explain import explain, explanation_message
-
         snapshot = await self._read()
         commits = [(commit.version, commit.events) for commit in self._store.history()]
         # This scans all nodes and tasks, which is too slow for the event loop.
@@ -283,8 +231,6 @@ class ControlServicer(
     # -- watching
 
     async def Events(self, request: pb.EventsRequest, context: Any) -> AsyncIterator[pb.ClusterEvent]:
-        from pyswarm.manager.api.control.events import stream_events
-
         async for message in stream_events(self._store, request, self._clock):
             yield message
 
@@ -293,7 +239,7 @@ class ControlServicer(
             yield message
 
 
-def _move_message(snapshot: Snapshot, move: "PlannedMove") -> pb.PlannedMove:
+def _move_message(snapshot: Snapshot, move: PlannedMove) -> pb.PlannedMove:
     return pb.PlannedMove(
         task_id=move.task.id,
         name=task_name(snapshot, move.task),

@@ -1,7 +1,4 @@
-"""Stack methods of the Control service: apply, plan (dry run), roll back and remove.
-
-`ControlServicer` imports this module at the first such call.
-"""
+"""Stack methods of the Control service: apply, plan (dry run), roll back and remove."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -35,7 +32,10 @@ from pyswarm.manager.core.operations.stacks import (
     rollback_stack,
 )
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
+from pyswarm.manager.features.routes.option_guards import lost_protection_warnings
 from pyswarm.manager.features.routes.ownership import check_callers_changes
+from pyswarm.manager.features.routes.protection import protection_warnings
+from pyswarm.manager.features.routes.settings import certificate_notices
 from pyswarm.manager.features.routes.writes import as_requested
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Create, Plan, Update
@@ -50,15 +50,16 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 
 class StackMethods:
-    def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, entropy: Entropy, clock: Clock) -> None:
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._entropy = entropy
-        self._clock = clock
+    """Mixed into the Control servicer."""
+
+    _store: Store
+    _writer: Writer
+    _consensus: Consensus
+    _entropy: Entropy
+    _clock: Clock
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
-        return await self._write(await self._validated_decision(request))
+        return await self._write_stack(await self._validated_decision(request))
 
     async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
         def decide(snapshot: Snapshot) -> StackDecision:
@@ -67,18 +68,17 @@ class StackMethods:
             plan, outcome = rollback_stack(visible, request.name, undo=request.undo, new_id=self._entropy.new_id)
             written = (change.object for change in plan.changes if isinstance(change, Create | Update))
             if specs := [obj.spec for obj in written if isinstance(obj, Service) and obj.spec.endpoint_spec.routes]:
-                from pyswarm.manager.features.routes.option_guards import lost_protection_warnings
-                from pyswarm.manager.features.routes.protection import protection_warnings
-
                 first, *rest = outcome
                 notices = *lost_protection_warnings(visible, request.name, specs), *protection_warnings(visible, specs)
                 outcome = (replace(first, warnings=(*first.warnings, *notices)), *rest)
             return plan, outcome
 
-        return await self._write(decide)
+        return await self._write_stack(decide)
 
     async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
-        removed = await self._write(lambda snapshot: remove_stack(_if_visible(snapshot, request.name), request.name))
+        removed = await self._write_stack(
+            lambda snapshot: remove_stack(_if_visible(snapshot, request.name), request.name)
+        )
         return pb.RemoveStackResponse(changes=removed.changes)
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
@@ -144,9 +144,6 @@ class StackMethods:
                 new_id=self._entropy.new_id,
             )
             if any(spec.endpoint_spec.routes for spec in specs):
-                from pyswarm.manager.features.routes.option_guards import lost_protection_warnings
-                from pyswarm.manager.features.routes.settings import certificate_notices  # most stacks have no route
-
                 first, *rest = outcome
                 notices = certificate_notices(snapshot, plan, request.name)
                 notices += tuple(lost_protection_warnings(snapshot, request.name, specs))
@@ -155,7 +152,7 @@ class StackMethods:
 
         return decide
 
-    async def _write(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
+    async def _write_stack(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
         outcome: Sequence[StackChange] = ()
         is_recorded = False
 

@@ -3,8 +3,6 @@
 A request's writes are decided in order (store/gather.py) and committed in as few Raft entries as possible, which makes
 a streamed write much cheaper than a call. Requests that arrive during a commit are then treated as one (read_ahead.py).
 A write that is rejected or conflicts is decided again on its own, exactly as in its unary method.
-
-`ControlServicer` imports this module at the first such call.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
@@ -51,11 +49,12 @@ NewId = Callable[[], str]
 
 
 class WriteMethods:
-    def __init__(self, *, store: Store, writer: Writer, entropy: Entropy, clock: Clock) -> None:
-        self._store = store
-        self._writer = writer
-        self._entropy = entropy
-        self._clock = clock
+    """Mixed into the Control servicer."""
+
+    _store: Store
+    _writer: Writer
+    _entropy: Entropy
+    _clock: Clock
 
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> types_pb2.Service:
         rights = caller_rights()

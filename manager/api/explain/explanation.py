@@ -15,6 +15,7 @@ from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.cron import next_run_time
+from pyswarm.manager.api.explain.cluster_volumes import explain_cluster_volumes
 from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks
 from pyswarm.manager.api.explain.discarded_files import discarded_file_facts
 from pyswarm.manager.api.explain.history import (
@@ -95,8 +96,6 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     if service is not None and service.hold is not None and is_waiting:
         advice = _dependency_remedies(service)
     elif revision is not None and has_cluster_mount(revision.task_template):
-        from pyswarm.manager.api.explain.cluster_volumes import explain_cluster_volumes  # most clusters have none
-
         volume_facts, groups, advice = explain_cluster_volumes(snapshot, revision, (task,))
         facts += volume_facts
     elif revision is not None and (hold_advice := operation_remedies(snapshot, revision, (task,))):
@@ -184,8 +183,6 @@ def explain_service(
     if service.hold is not None:
         advice += _dependency_remedies(service)
     elif revision is not None and has_cluster_mount(revision.task_template):
-        from pyswarm.manager.api.explain.cluster_volumes import explain_cluster_volumes  # most clusters have none
-
         volume_facts, groups, volume_advice = explain_cluster_volumes(snapshot, revision, tasks)
         facts += volume_facts
         advice += volume_advice

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.api.explain.cluster_volumes import simulated_operations
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.scheduler.node_table import NodeTable
@@ -98,8 +99,6 @@ class _Simulation:
     def _operate_on_volumes(self) -> None:
         services = filter(None, map(self.snapshot.service, self._service_ids))
         if any(has_cluster_mount(service.spec.task_template) for service in services):
-            from pyswarm.manager.api.explain.cluster_volumes import simulated_operations  # most clusters have none
-
             self._apply(simulated_operations(self.snapshot, now=self.now, new_id=lambda: next(self._ids)))
 
     def _schedule(self) -> None:

@@ -21,6 +21,8 @@ from pyswarm.manager.core.scheduler.volume_placement import (
     move_command,
 )
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.volumes.data_sources import recovery_steps
+from pyswarm.manager.features.volumes.records import record_for
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
 
@@ -96,9 +98,6 @@ def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence
 
 def volume_recovery_steps(snapshot: Snapshot, volume_node: VolumeNode) -> tuple[str, ...]:
     """Return the ways to continue with each `local` volume whose data cannot be used, safest first."""
-    from pyswarm.manager.features.volumes.data_sources import recovery_steps  # most clusters never lose a volume
-    from pyswarm.manager.features.volumes.records import record_for
-
     records = (record_for(snapshot, volume, volume_node.node_id, volume_node.name) for volume in volume_node.volumes)
     return tuple(dict.fromkeys(step for record in records for step in recovery_steps(snapshot, record)))
 

@@ -10,6 +10,8 @@ from msgspec.structs import replace
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
+from pyswarm.common.pki.external_ca import validate_external_cas
+from pyswarm.common.pki.imported_ca import import_ca
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
 from pyswarm.common.rules.rotation_waits import can_skip, display_name, rotation_waits
 from pyswarm.common.validation.specs import validate_cluster_spec
@@ -122,9 +124,6 @@ def rotation_status(root_ca: RootCA, snapshot: Snapshot) -> pb.RootRotationStatu
 def _requested_ca(request: pb.RotateRootCARequest, current: RootCA, *, now: float) -> RootCA:
     """Return the validated CA of the request, or a generated one. Raises InvalidArgument."""
     # Imported here, because an idle manager does not need them in memory.
-    from pyswarm.common.pki.external_ca import validate_external_cas
-    from pyswarm.common.pki.imported_ca import import_ca
-
     if not request.certificate_pem:
         if request.key_pem or request.external_cas:
             raise InvalidArgument(

@@ -5,9 +5,14 @@ from typing import Any
 
 from pyswarm.common.clock import Clock
 from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.listing import status_message, with_reachability
+from pyswarm.manager.api.overview.changes import Selection, select
+from pyswarm.manager.api.overview.counts import TaskCounter
+from pyswarm.manager.api.overview.restarts import restarts_among
+from pyswarm.manager.api.overview.task_pages import task_page
 from pyswarm.manager.api.selection import one_service
 from pyswarm.manager.core.operations.services import service_counts
 from pyswarm.manager.raft.port import Consensus
@@ -22,17 +27,12 @@ from pyswarm.proto.v1 import overview_pb2_grpc, types_pb2
 
 
 class OverviewServicer(overview_pb2_grpc.OverviewServicer):
-    """Most managers never serve a dashboard, so each method imports its rules when it is first called."""
-
     def __init__(self, store: Store, consensus: Consensus, clock: Clock) -> None:
         self._store = store
         self._consensus = consensus
         self._clock = clock
 
     async def GetOverview(self, request: pb.GetOverviewRequest, context: Any) -> Any:
-        from pyswarm.manager.api.overview.changes import Selection, select
-        from pyswarm.manager.api.overview.counts import TaskCounter
-
         snapshot, rights = await self._read(), caller_rights()
         events = self._events_between(request.after_version, snapshot.version)
         counter = TaskCounter(snapshot, rights, now=self._clock.now())
@@ -59,9 +59,6 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
         )
 
     async def ListTaskPage(self, request: pb.ListTaskPageRequest, context: Any) -> Any:
-        from pyswarm.manager.api.overview.restarts import restarts_among
-        from pyswarm.manager.api.overview.task_pages import task_page
-
         snapshot, rights = await self._read(), caller_rights()
         tasks, total = await asyncio.to_thread(task_page, snapshot, rights, request)
         restarts = await asyncio.to_thread(restarts_among, snapshot, tasks, rights, now=self._clock.now())
@@ -97,7 +94,5 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
 
 
 def _restriction(snapshot: Snapshot, rights: Rights, service: Service) -> str:
-    from pyswarm.manager.api.access.services import ServiceRules
-
     refusal = next(ServiceRules(rights, snapshot).change_refusals(service), None)
     return "" if refusal is None else refusal.message

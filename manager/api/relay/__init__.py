@@ -1,6 +1,6 @@
 """Relay exec, attach, cp, top, port forwards, builds and loads to agents. docs/reference/relay.md has the design.
 
-servicer.py     the gRPC handlers; the other modules are imported at the first call
+servicer.py     the gRPC handlers
 relay.py        the relaying manager's side of a call, from the request to the last output
 streams.py      one stream's state, and the table of open streams with its limits
 budget.py       the token bucket that bounds the CPU time spent on relaying (pure)

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied
 from pyswarm.proto.model.objects import Task
@@ -82,9 +83,6 @@ def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.
             f"the service of task {task.id} was removed, so entering the task needs an admin",
             remedy="Ask an admin to do it.",
         )
-    # Imported lazily, as in access/checks.py, to save memory in clusters without operators.
-    from pyswarm.manager.api.access.services import ServiceRules
-
     if (cause := next(ServiceRules(rights, snapshot).change_refusals(service), None)) is not None:
         raise PermissionDenied(
             f"entering a task of service {service.spec.name} needs an admin: {cause.message}",

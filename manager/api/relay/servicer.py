@@ -1,14 +1,13 @@
 """The Relay and RelayAgent services.
 
-Their handlers are registered by hand, because streams are passed on as bytes. The rest of the package is imported at
-the first call: a manager that relays nothing does not pay for its memory.
+Their handlers are registered by hand, because streams are passed on as bytes.
 """
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import replace
-from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import Any, Final
 
 import grpc
 
@@ -21,6 +20,9 @@ from pyswarm.common.rpc.relay import STREAM_ID_KEY
 from pyswarm.manager.api.audit.auditor import current_call, note_request
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.api.relay.authorizer import Authorizer
+from pyswarm.manager.api.relay.images import RelayedImages
+from pyswarm.manager.api.relay.relay import Relay
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
@@ -29,11 +31,6 @@ from pyswarm.proto.errors import FailedPrecondition, NoLeader, OutcomeUnknown, P
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.v1 import layers_pb2
 from pyswarm.proto.v1 import relay_pb2 as pb
-
-if TYPE_CHECKING:
-    from pyswarm.manager.api.relay.authorizer import Authorizer
-    from pyswarm.manager.api.relay.images import RelayedImages
-    from pyswarm.manager.api.relay.relay import Relay
 
 _AUTHORIZE: Final = "/pyswarm.v1.Relay/Authorize"
 _LOCATE_IMAGE: Final = "/pyswarm.v1.Relay/LocateImageForClient"
@@ -55,15 +52,12 @@ class RelayServicer:
         clock: Clock,
         dispatcher: Callable[[], Dispatcher | None],
     ) -> None:
-        self._store = store
-        self._consensus = consensus
-        self._broker = broker
-        self._recorder = recorder
         self._forwarder = forwarder
-        self._entropy = entropy
-        self._writer = writer
-        self._clock = clock
-        self._dispatcher = dispatcher
+        self._relay = Relay(store=store, consensus=consensus, entropy=entropy)
+        self._authorizer = Authorizer(store=store, consensus=consensus, broker=broker, recorder=recorder)
+        self._images = RelayedImages(
+            store=store, writer=writer, consensus=consensus, recorder=recorder, clock=clock, dispatcher=dispatcher
+        )
         self._authorize_handler = grpc.unary_unary_rpc_method_handler(
             self.Authorize, pb.AuthorizeRelayRequest.FromString, pb.RelayedTask.SerializeToString
         )
@@ -98,7 +92,7 @@ class RelayServicer:
     @property
     def relayed_bytes(self) -> int:
         """The bytes relayed in both directions since this manager started."""
-        return self._relay.relayed_bytes if "_relay" in vars(self) else 0
+        return self._relay.relayed_bytes
 
     async def query_storage(self, node_id: str, query: bytes) -> bytes:
         """Return a node's answer to a request of node_storage.proto. For leader-only methods, which check the rights.
@@ -198,31 +192,6 @@ class RelayServicer:
             remedy = remedy if request.target else "Nothing was started, so try again."
             raise Unavailable(error.message, remedy=remedy) from error
         return pb.RelayedTask.FromString(response)
-
-    @cached_property
-    def _relay(self) -> "Relay":
-        from pyswarm.manager.api.relay.relay import Relay
-
-        return Relay(store=self._store, consensus=self._consensus, entropy=self._entropy)
-
-    @cached_property
-    def _authorizer(self) -> "Authorizer":
-        from pyswarm.manager.api.relay.authorizer import Authorizer
-
-        return Authorizer(store=self._store, consensus=self._consensus, broker=self._broker, recorder=self._recorder)
-
-    @cached_property
-    def _images(self) -> "RelayedImages":
-        from pyswarm.manager.api.relay.images import RelayedImages
-
-        return RelayedImages(
-            store=self._store,
-            writer=self._writer,
-            consensus=self._consensus,
-            recorder=self._recorder,
-            clock=self._clock,
-            dispatcher=self._dispatcher,
-        )
 
 
 def _check_forwarded() -> None:

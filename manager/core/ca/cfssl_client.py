@@ -1,4 +1,4 @@
-"""Send one HTTPS request to a cfssl server. Only clusters with an external CA import this module.
+"""Send one HTTPS request to a cfssl server.
 
 It uses h11 directly, because importing aiohttp would add several megabytes to the manager.
 """

@@ -12,6 +12,8 @@ from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.common.rpc.tls import Certificates
 from pyswarm.common.values.human import utc_time
+from pyswarm.manager.core.ca import cfssl_protocol
+from pyswarm.manager.core.ca.cfssl_client import post
 from pyswarm.manager.core.ca.issue import public_key_of, sign_locally
 from pyswarm.manager.core.ca.profile import Profile, node_profile
 from pyswarm.proto.errors import FailedPrecondition
@@ -82,7 +84,6 @@ class Signer:
 
     async def check(self, root: RootCA) -> list[str]:
         """Return an error message for each external CA, or "" if it works. Contacts them all, but signs nothing."""
-        from pyswarm.manager.core.ca import cfssl_protocol
 
         async def problem_of(server: ExternalCA) -> str:
             try:
@@ -98,8 +99,6 @@ class Signer:
     async def _sign_externally(
         self, root: RootCA, root_certificate: x509.Certificate, csr_pem: str, profile: Profile
     ) -> x509.Certificate:
-        from pyswarm.manager.core.ca import cfssl_protocol
-
         key = public_key_of(csr_pem)
         body = cfssl_protocol.encode_request(csr_pem, profile)
         problems, remedies = [], []
@@ -125,7 +124,5 @@ class Signer:
         )
 
     async def _post(self, root: RootCA, server: ExternalCA, body: bytes, timeout_seconds: float) -> tuple[int, bytes]:
-        from pyswarm.manager.core.ca.cfssl_client import post
-
         own = self._own_certificates() if self._own_certificates is not None else None
         return await post(server, body, root_pem=root.certificate_pem, own=own, timeout_seconds=timeout_seconds)

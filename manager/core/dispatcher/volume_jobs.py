@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 
+from pyswarm.manager.features.volumes.jobs import can_run_jobs, jobs_on
+from pyswarm.manager.features.volumes.sets import services_using
 from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -14,7 +16,6 @@ def encoded_jobs_on(snapshot: Snapshot, node_id: str) -> dict[str, bytes]:
     """Return a node's jobs by id. Equal jobs have equal bytes, so that a resumed session is not sent them again."""
     if not snapshot.ids_by(VolumeOperation, "node", node_id) and not snapshot.ids_by(ManagedVolume, "node", node_id):
         return {}
-    from pyswarm.manager.features.volumes.jobs import can_run_jobs, jobs_on
 
     if not can_run_jobs(snapshot, node_id):
         return {}
@@ -32,8 +33,6 @@ def arriving_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, Ser
     """Yield the images that a node pulls while cluster volumes move to it, each with a service that runs it."""
     for operation in snapshot.found_by(VolumeOperation, "node", node_id):
         if operation.images and operation.destination_node_id == node_id:
-            from pyswarm.manager.features.volumes.sets import services_using
-
             for service in services_using(snapshot, [part.name for part in operation.volumes], node_id):
                 for image in images_of(service.spec.task_template):
                     if image in operation.images:

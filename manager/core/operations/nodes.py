@@ -11,6 +11,7 @@ from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.scheduler.volume_locations import name_list
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.features.volumes.data_sources import recovery_remedy
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -57,8 +58,6 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
 
 
 def _recovery_of(snapshot: Snapshot, name: str) -> str:
-    from pyswarm.manager.features.volumes.data_sources import recovery_remedy  # most clusters have no cluster volume
-
     volume = find_cluster_volume(snapshot, name)
     assert volume is not None, "the name comes from a stored volume"
     return recovery_remedy(snapshot, volume)

@@ -48,6 +48,7 @@ from pyswarm.manager.core.operations.stack_payloads import (
 from pyswarm.manager.core.orchestrator.replica_count import desired_replicas, with_current_count
 from pyswarm.manager.core.orchestrator.slots import NewId
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
+from pyswarm.manager.features.routes.option_guards import with_current_protection
 from pyswarm.manager.features.routes.table import has_routes_after, routed_services
 from pyswarm.manager.features.routes.writes import finish_routes, prepare_proxy_network, with_proxy_network_kept
 from pyswarm.manager.hidden_names import mask_names
@@ -174,8 +175,6 @@ def rollback_stack(snapshot: Snapshot, name: str, *, undo: bool = False, new_id:
         for spec in stack.previous
     ]
     if undo and (routed := [service for service in routed_services(snapshot) if service.stack == name]):
-        from pyswarm.manager.features.routes.option_guards import with_current_protection  # most stacks have no route
-
         specs = with_current_protection(snapshot, routed, specs)
     steps = list(restore_payloads(snapshot, stack.replaced_payloads, new_id=new_id))
     changes, outcome, view = _plan_deploy(

@@ -9,11 +9,12 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from itertools import chain
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from pyswarm.common.alerts.catalogue import RATE_WINDOW_SECONDS, RULES, WINDOW_SECONDS, is_due
 from pyswarm.common.log import get_logger
 from pyswarm.manager.api.access.rights import UNRESTRICTED
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.features.alerts.counter_window import GAP_SECONDS_MAX, CounterWindow
 from pyswarm.manager.features.alerts.floating_address import floating_address_alerts
 from pyswarm.manager.features.alerts.predicates import cluster
@@ -24,21 +25,21 @@ from pyswarm.manager.features.alerts.predicates.findings import (
     incomplete_detection,
     merge_findings,
 )
+from pyswarm.manager.features.alerts.predicates.routes import proxies_to_ask, request_counters, route_alerts
 from pyswarm.manager.features.alerts.predicates.services import service_alerts
+from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.manager.features.metrics.figures import fill_cluster_metrics
 from pyswarm.manager.features.metrics.servicer import ca_metrics
 from pyswarm.manager.features.reboots.alerts import reboot_alerts
 from pyswarm.manager.features.reboots.state import rebooting_node_ids
+from pyswarm.manager.features.routes.proxy_reports import ask_proxies
 from pyswarm.manager.features.routes.table import has_routes
 from pyswarm.manager.features.usage.collector import REUSE_SECONDS_PER_TASK
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.time_slices import run_sliced
 from pyswarm.proto.errors import NotLeader, SwarmError
 from pyswarm.proto.model.alerts import Alert
-
-if TYPE_CHECKING:
-    from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 
 log = get_logger(__name__)
 
@@ -142,7 +143,7 @@ class Detector:
         )
 
     async def _metric_findings(
-        self, snapshot: Snapshot, dispatcher: "Dispatcher", firing: Collection[str], now: float
+        self, snapshot: Snapshot, dispatcher: Dispatcher, firing: Collection[str], now: float
     ) -> Findings:
         sources = self._sources
         metrics = ca_metrics(snapshot)
@@ -210,16 +211,12 @@ class Detector:
     async def _volume_findings(self, snapshot: Snapshot, now: float) -> _FindingList:
         if not (snapshot.count("volume") or snapshot.count("home") or snapshot.count("target")):
             return []
-        from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 
         return await asyncio.to_thread(lambda: list(volume_alerts(snapshot, self._sources.pools, now=now)))
 
     async def _route_findings(self, snapshot: Snapshot, previous_keys: Collection[str], now: float) -> _FindingList:
         if not has_routes(snapshot):
             return []
-        from pyswarm.manager.features.alerts.predicates.routes import proxies_to_ask, request_counters, route_alerts
-        from pyswarm.manager.features.routes.proxy_reports import ask_proxies
-
         self._rounds += 1
         tasks = await asyncio.to_thread(proxies_to_ask, snapshot, previous_keys, round=self._rounds)
         reports = await ask_proxies(snapshot, self._sources.query_port, with_traffic=True, now=now, tasks=tasks)

@@ -1,8 +1,17 @@
-"""The Notifications service. No response contains a URL. The delivery code is imported when it is first needed."""
+"""The Notifications service. No response contains a URL."""
 
 from typing import Any
 
 from pyswarm.common.clock import Clock
+from pyswarm.manager.features.alerts.delivery import Message, check_url, deliver
+from pyswarm.manager.features.alerts.destinations import (
+    add_destination,
+    destination_named,
+    record_delivery,
+    remove_destination,
+    resume_destination,
+)
+from pyswarm.manager.features.alerts.silences import active_silences, end_silence, set_silence
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -18,9 +27,6 @@ class NotificationsServicer:
         self._clock = clock
 
     async def AddDestination(self, request: pb.AddDestinationRequest, context: Any) -> pb.Destination:
-        from pyswarm.manager.features.alerts.delivery import check_url
-        from pyswarm.manager.features.alerts.destinations import add_destination, destination_named
-
         destination = Destination(
             request.name,
             url=request.url.strip(),
@@ -39,21 +45,14 @@ class NotificationsServicer:
         return pb.ListDestinationsResponse(destinations=map(_without_url, self._store.view.all(Destination)))
 
     async def RemoveDestination(self, request: pb.DestinationName, context: Any) -> pb.RemoveDestinationResponse:
-        from pyswarm.manager.features.alerts.destinations import remove_destination
-
         await self._writer.update(lambda snapshot: remove_destination(snapshot, request.name))
         return pb.RemoveDestinationResponse()
 
     async def ResumeDestination(self, request: pb.DestinationName, context: Any) -> pb.Destination:
-        from pyswarm.manager.features.alerts.destinations import destination_named, resume_destination
-
         await self._writer.update(lambda snapshot: resume_destination(snapshot, request.name))
         return _without_url(destination_named(self._store.view, request.name))
 
     async def TestDestination(self, request: pb.DestinationName, context: Any) -> pb.Destination:
-        from pyswarm.manager.features.alerts.delivery import Message, deliver
-        from pyswarm.manager.features.alerts.destinations import destination_named, record_delivery
-
         await self._consensus.read_barrier()
         destination = destination_named(self._store.view, request.name)
         if destination.is_paused:
@@ -69,8 +68,6 @@ class NotificationsServicer:
         return response
 
     async def SetSilence(self, request: pb.SetSilenceRequest, context: Any) -> pb.Silence:
-        from pyswarm.manager.features.alerts.silences import set_silence
-
         duration_seconds, now = request.duration_seconds, self._clock.now()
         version, plan = await self._writer.update(
             lambda snapshot: set_silence(snapshot, request.target, duration_seconds=duration_seconds, now=now)
@@ -80,15 +77,11 @@ class NotificationsServicer:
         return pb.Silence(target=silence.id, ends_at=silence.ends_at)
 
     async def ListSilences(self, request: pb.ListSilencesRequest, context: Any) -> pb.ListSilencesResponse:
-        from pyswarm.manager.features.alerts.silences import active_silences
-
         await self._consensus.read_barrier()
         silences = active_silences(self._store.view, now=self._clock.now())
         return pb.ListSilencesResponse(silences=[pb.Silence(target=s.id, ends_at=s.ends_at) for s in silences])
 
     async def EndSilence(self, request: pb.EndSilenceRequest, context: Any) -> pb.EndSilenceResponse:
-        from pyswarm.manager.features.alerts.silences import end_silence
-
         await self._writer.update(lambda snapshot: end_silence(snapshot, request.target, now=self._clock.now()))
         return pb.EndSilenceResponse()
 

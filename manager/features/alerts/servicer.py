@@ -1,8 +1,11 @@
-"""The Alerts service. The detection's code is imported when it is first needed."""
+"""The Alerts service."""
 
 from typing import Any
 
 from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.features.alerts.detection import detect_problems
+from pyswarm.manager.features.alerts.firing import alert_of
+from pyswarm.manager.features.alerts.listing import list_alerts
 from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.proto.model.notifications import Incident
 from pyswarm.proto.v1 import alerts_pb2 as pb
@@ -14,10 +17,6 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
         self._sources = sources
 
     async def ListAlerts(self, request: pb.ListAlertsRequest, context: Any) -> pb.ListAlertsResponse:
-        from pyswarm.manager.features.alerts.detection import detect_problems
-        from pyswarm.manager.features.alerts.firing import alert_of
-        from pyswarm.manager.features.alerts.listing import list_alerts
-
         store = self._sources.store
         previous = [alert_of(each) for each in store.view.all(Incident) if not (each.ended_at or each.alert_count)]
         problems = await detect_problems(self._sources, previous)

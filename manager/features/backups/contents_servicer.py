@@ -1,17 +1,33 @@
 """The TargetBackups service: browse a backup target, read a file from it, protect a backup, restore a removed volume.
 
-Every call is audited, including reads. restic's client and the decisions are imported by the first call.
+Every call is audited, including reads.
 """
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import aclosing, contextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from pyswarm.common.backup.listed_backup import listed_backup
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.restic.output import ResticNode
+from pyswarm.common.restic.repository import CLUSTER_REFERENCE
 from pyswarm.manager.api.audit.operations import shorten
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.features.backups import target_contents as contents
+from pyswarm.manager.features.backups.cluster_backup_writer import cluster_repository_lock
+from pyswarm.manager.features.backups.target_contents import (
+    CLUSTER_STATE,
+    RestoreDestination,
+    TargetVolume,
+    record_of,
+    restore_from_target,
+    snapshot_path,
+    volume_path,
+)
+from pyswarm.manager.features.backups.target_reader import StoredBackup, TargetReader
+from pyswarm.manager.features.volumes.backup_rights import check_may_read_files
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -20,11 +36,6 @@ from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Re
 from pyswarm.proto.model.volumes import VolumeOperation
 from pyswarm.proto.v1 import backup_targets_pb2 as pb
 from pyswarm.proto.v1 import volumes_pb2
-
-if TYPE_CHECKING:
-    from pyswarm.common.restic.output import ResticNode
-    from pyswarm.manager.features.backups.target_contents import TargetVolume
-    from pyswarm.manager.features.backups.target_reader import StoredBackup, TargetReader
 
 CALLS_MAX: Final = 4
 """The limit on concurrent calls, for admins and others separately. Each runs restic, which holds an index in memory."""
@@ -85,8 +96,6 @@ class TargetBackupsServicer:
     async def RestoreTargetVolume(
         self, request: pb.RestoreTargetVolumeRequest, context: Any
     ) -> volumes_pb2.VolumeOperation:
-        from pyswarm.manager.features.backups.target_contents import RestoreDestination, restore_from_target
-
         _refuse_cluster_state(request.backup)
         with self._limit_concurrency():
             reader = await self._reader(request.backup)
@@ -105,11 +114,8 @@ class TargetBackupsServicer:
         assert operation is not None
         return to_message(operation, volumes_pb2.VolumeOperation)
 
-    async def _open_files(self, action: str, request: pb.BackupPath) -> tuple["TargetReader", "StoredBackup", str]:
+    async def _open_files(self, action: str, request: pb.BackupPath) -> tuple[TargetReader, StoredBackup, str]:
         """Authorize and audit a request for files. The third result is the path in restic's snapshot."""
-        from pyswarm.manager.features.backups.target_contents import snapshot_path, volume_path
-        from pyswarm.manager.features.volumes.backup_rights import check_may_read_files
-
         _refuse_cluster_state(request.backup)
         path = snapshot_path(request.path)
         with self._recording_refusals(action, request.backup):
@@ -123,9 +129,6 @@ class TargetBackupsServicer:
     async def _set_protection(
         self, action: str, request: pb.BackupSelector, *, is_protected: bool
     ) -> pb.ListTargetBackupsResponse:
-        from pyswarm.manager.features.backups import target_contents as contents
-        from pyswarm.manager.features.backups.cluster_backup_writer import cluster_repository_lock
-
         reader = await self._reader(request)
         target, main = reader.target.id, await reader.backup_of(await reader.one_volume(), request.id)
         others = contents.backups_of_operation(self._store.view, target, main.snapshot.operation_id)
@@ -148,9 +151,7 @@ class TargetBackupsServicer:
         )
         return self._backups_message(reader, backups)
 
-    async def _reader(self, selector: pb.BackupSelector) -> "TargetReader":
-        from pyswarm.manager.features.backups.target_reader import TargetReader
-
+    async def _reader(self, selector: pb.BackupSelector) -> TargetReader:
         await self._consensus.read_barrier()
         return TargetReader(
             self._store.view, caller_rights(), target=selector.target, reference=selector.volume, backup_id=selector.id
@@ -181,19 +182,13 @@ class TargetBackupsServicer:
                 self._recorder.record_refusal(action, shorten(name), error)
             raise
 
-    def _volume_message(self, volume: "TargetVolume") -> pb.TargetVolume:
-        from pyswarm.manager.features.backups.target_contents import CLUSTER_STATE, record_of
-
+    def _volume_message(self, volume: TargetVolume) -> pb.TargetVolume:
         record = record_of(self._store.view, volume)
         is_removed = record is None and volume != CLUSTER_STATE
         node_name = "" if record is None else record.node_name
         return pb.TargetVolume(name=volume.name, id=volume.id, is_removed=is_removed, node_name=node_name)
 
-    def _backups_message(
-        self, reader: "TargetReader", backups: Sequence["StoredBackup"]
-    ) -> pb.ListTargetBackupsResponse:
-        from pyswarm.common.backup.listed_backup import listed_backup
-
+    def _backups_message(self, reader: TargetReader, backups: Sequence[StoredBackup]) -> pb.ListTargetBackupsResponse:
         response = pb.ListTargetBackupsResponse()
         for volume, snapshot, is_protected in backups:
             backup = listed_backup(snapshot, target=reader.target.id, is_protected=is_protected)
@@ -202,8 +197,6 @@ class TargetBackupsServicer:
 
 
 def _refuse_cluster_state(selector: pb.BackupSelector) -> None:
-    from pyswarm.common.restic.repository import CLUSTER_REFERENCE
-
     if selector.volume == CLUSTER_REFERENCE:
         raise InvalidArgument(
             "the backups of the cluster's state can be restored only as a whole cluster",
@@ -211,13 +204,11 @@ def _refuse_cluster_state(selector: pb.BackupSelector) -> None:
         )
 
 
-def _audited_name(reader: "TargetReader", backup: "StoredBackup") -> str:
+def _audited_name(reader: TargetReader, backup: StoredBackup) -> str:
     return f"{reader.target.id}/{backup.volume.name}/{backup.snapshot.short_id}"
 
 
-def _file_message(node: "ResticNode") -> pb.BackupFile:
-    from pyswarm.manager.features.backups.target_contents import volume_path
-
+def _file_message(node: ResticNode) -> pb.BackupFile:
     return pb.BackupFile(
         path=volume_path(node.path),
         type=node.type,

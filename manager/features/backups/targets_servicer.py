@@ -1,11 +1,14 @@
-"""The BackupTargets service. No response contains a key. restic's client is imported when a target is first used."""
+"""The BackupTargets service. No response contains a key."""
 
 import asyncio
 from typing import Any, Final
 
+from pyswarm.common.backup.backup_file import parse_key
 from pyswarm.common.clock import Clock
+from pyswarm.common.restic.repository import check_target_url
 from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.features.backups import targets as decide
+from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to, repository_of
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -26,9 +29,6 @@ class BackupTargetsServicer:
         self._clock = clock
 
     async def CreateBackupTarget(self, request: pb.CreateBackupTargetRequest, context: Any) -> pb.BackupTarget:
-        from pyswarm.common.backup.backup_file import parse_key
-        from pyswarm.common.restic.repository import check_target_url
-
         parse_key(request.key)
         check_target_url(request.url)
         await self._consensus.read_barrier()
@@ -68,8 +68,6 @@ class BackupTargetsServicer:
         return to_message(await self._back_up(request.name), pb.BackupTarget)
 
     async def _check_location(self, target: BackupTarget, *, may_initialize: bool) -> None:
-        from pyswarm.manager.features.backups.cluster_backup_writer import repository_of
-
         snapshot = self._store.view
         try:
             async with asyncio.timeout(CHECK_TIMEOUT_SECONDS):
@@ -82,8 +80,6 @@ class BackupTargetsServicer:
             ) from error
 
     async def _back_up(self, name: str) -> BackupTarget:
-        from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to
-
         target = decide.target_named(self._store.view, name)
         await back_up_to(target, self._store, self._writer, self._clock, is_manual=True)
         return decide.target_named(self._store.view, name)

@@ -1,13 +1,17 @@
-"""The RollingReboots service. The decisions are in manager/features/reboots, which is imported at the first call."""
+"""The RollingReboots service. The decisions are in requests.py."""
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.features.reboots.checks import ClusterHealth, cluster_obstacles
 from pyswarm.manager.features.reboots.loop import HealthReader
+from pyswarm.manager.features.reboots.preview import outages
+from pyswarm.manager.features.reboots.requests import cancel, new_operation, resume, set_window, start
+from pyswarm.manager.features.reboots.window import window_start
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.formats import check_writable
@@ -19,9 +23,6 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, Reboots, RebootWindow
 from pyswarm.proto.v1 import reboots_pb2 as pb
 from pyswarm.proto.v1 import reboots_pb2_grpc
-
-if TYPE_CHECKING:
-    from pyswarm.manager.features.reboots.checks import ClusterHealth
 
 SIMULATED_NODES_MAX: Final = 100
 """The dry run reads all nodes and tasks for each node that it simulates."""
@@ -48,14 +49,10 @@ class RollingRebootsServicer(reboots_pb2_grpc.RollingRebootsServicer):
         self._read_health = read_health
 
     async def StartReboot(self, request: pb.StartRebootRequest, context: Any) -> pb.RebootStatus:
-        from pyswarm.manager.features.reboots.requests import start
-
         check_understood(request)
         return await self._write(lambda snapshot: start(snapshot, self._operation_for(request, snapshot)))
 
     async def PlanReboot(self, request: pb.StartRebootRequest, context: Any) -> pb.RebootPreview:
-        from pyswarm.manager.features.reboots.requests import start
-
         check_understood(request)
         await self._consensus.read_barrier()
         snapshot = self._store.view
@@ -68,27 +65,19 @@ class RollingRebootsServicer(reboots_pb2_grpc.RollingRebootsServicer):
         return self._status()
 
     async def ResumeReboot(self, request: pb.ResumeRebootRequest, context: Any) -> pb.RebootStatus:
-        from pyswarm.manager.features.reboots.requests import resume
-
         check_understood(request)
         return await self._write(lambda snapshot: resume(snapshot, skip=request.skip, now=self._clock.now()))
 
     async def CancelReboot(self, request: pb.CancelRebootRequest, context: Any) -> pb.RebootStatus:
-        from pyswarm.manager.features.reboots.requests import cancel
-
         check_understood(request)
         return await self._write(lambda snapshot: cancel(snapshot, now=self._clock.now()))
 
     async def SetRebootWindow(self, request: pb.SetRebootWindowRequest, context: Any) -> pb.RebootStatus:
-        from pyswarm.manager.features.reboots.requests import set_window
-
         check_understood(request)
         window = from_message(request.window, RebootWindow) if request.HasField("window") else None
         return await self._write(lambda snapshot: set_window(snapshot, window))
 
     def _operation_for(self, request: pb.StartRebootRequest, snapshot: Snapshot) -> RebootOperation:
-        from pyswarm.manager.features.reboots.requests import new_operation
-
         if request.all == bool(request.ids):
             raise InvalidArgument("a reboot needs either nodes or --all", remedy="Name the nodes, or use only --all.")
         return new_operation(
@@ -106,8 +95,6 @@ class RollingRebootsServicer(reboots_pb2_grpc.RollingRebootsServicer):
         return self._status()
 
     def _status(self) -> pb.RebootStatus:
-        from pyswarm.manager.features.reboots.window import window_start
-
         snapshot, status = self._store.view, pb.RebootStatus()
         reboots = snapshot.find(Reboots, REBOOTS_ID) or Reboots(REBOOTS_ID)
         if reboots.operation is not None:
@@ -121,10 +108,7 @@ class RollingRebootsServicer(reboots_pb2_grpc.RollingRebootsServicer):
         return status
 
 
-def _preview(snapshot: Snapshot, operation: RebootOperation, health: "ClusterHealth", now: float) -> pb.RebootPreview:
-    from pyswarm.manager.features.reboots.checks import cluster_obstacles
-    from pyswarm.manager.features.reboots.preview import outages
-
+def _preview(snapshot: Snapshot, operation: RebootOperation, health: ClusterHealth, now: float) -> pb.RebootPreview:
     obstacle = next(cluster_obstacles(snapshot, operation, health, now=now), None)
     preview = pb.RebootPreview(
         skipped=[to_message(result, pb.RebootResult) for result in operation.results],

@@ -1,9 +1,9 @@
-"""The Routes service. No response contains a key. The code behind it is imported when it is first needed."""
+"""The Routes service. No response contains a key."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -14,7 +14,18 @@ from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, removal_warnings
+from pyswarm.manager.features.routes.certificates.job_process import check_credentials
+from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
+from pyswarm.manager.features.routes.certificates.status import certificate_status
+from pyswarm.manager.features.routes.front import front_warnings
+from pyswarm.manager.features.routes.haproxy.maps import route_id
 from pyswarm.manager.features.routes.ownership import proxy_service
+from pyswarm.manager.features.routes.protection import password_problem
+from pyswarm.manager.features.routes.proxy_reports import ProxyReport, QueryPort, ask_proxies, wanted_generation
+from pyswarm.manager.features.routes.request_log import RequestLog
+from pyswarm.manager.features.routes.settings import update_proxy, with_defaults
+from pyswarm.manager.features.routes.status import pending_routes, proxy_problem, reload_seconds
 from pyswarm.manager.features.routes.table import (
     all_routes,
     has_routes,
@@ -22,6 +33,7 @@ from pyswarm.manager.features.routes.table import (
     proxy_settings,
     routed_services,
 )
+from pyswarm.manager.features.routes.task_pools import sticky_problems
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
@@ -36,9 +48,6 @@ from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, Proxy, Proxy
 from pyswarm.proto.v1 import logs_pb2, types_pb2
 from pyswarm.proto.v1 import routes_pb2 as pb
 
-if TYPE_CHECKING:
-    from pyswarm.manager.features.routes.proxy_reports import ProxyReport, QueryPort
-
 
 class RoutesServicer:
     def __init__(
@@ -49,7 +58,7 @@ class RoutesServicer:
         consensus: Consensus,
         clock: Clock,
         broker: LogBroker,
-        query_port: "QueryPort",
+        query_port: QueryPort,
     ) -> None:
         self._broker = broker
         self._query_port = query_port
@@ -63,7 +72,6 @@ class RoutesServicer:
         snapshot = self._store.view
         if not has_routes(snapshot) and not snapshot.ids_by(HostCertificate, "challenge", YES):
             return pb.ListRoutesResponse()
-        from pyswarm.manager.features.routes.proxy_reports import ask_proxies, wanted_generation
 
         rights, now, reports = caller_rights(), self._clock.now(), []
         needs_reports = request.with_tasks or request.with_traffic or request.with_generation
@@ -78,8 +86,6 @@ class RoutesServicer:
     async def SubscribeRouteLogs(
         self, request: pb.SubscribeRouteLogsRequest, context: Any
     ) -> AsyncIterator[logs_pb2.LogMessage]:
-        from pyswarm.manager.features.routes.request_log import RequestLog
-
         def open_log(options: logs_pb2.LogOptions) -> AsyncGenerator[logs_pb2.LogMessage, None]:
             if (proxy := proxy_service(self._store.view)) is None:
                 raise Unavailable("the proxy has not been created yet", remedy="`pyswarm route ls` shows why.")
@@ -97,9 +103,6 @@ class RoutesServicer:
         return _proxy_info(self._store.view)
 
     async def UpdateProxy(self, request: pb.UpdateProxyRequest, context: Any) -> pb.ProxyInfo:
-        from pyswarm.manager.features.routes.front import front_warnings
-        from pyswarm.manager.features.routes.settings import update_proxy
-
         spec, fields = from_message(request.spec, ProxySpec), frozenset(request.fields)
         if spec.acme_ca_pem:
             # Viewers can read this setting, so a key in the same file must not be stored.
@@ -116,10 +119,6 @@ class RoutesServicer:
 
 async def _check_dns_provider(snapshot: Snapshot, requested: ProxySpec, fields: frozenset[str]) -> None:
     """Have the library check the provider and the options in the secret. Raises FailedPrecondition."""
-    from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of
-    from pyswarm.manager.features.routes.certificates.job_process import check_credentials
-    from pyswarm.manager.features.routes.settings import update_proxy
-
     plan = update_proxy(snapshot, requested, fields)
     settings = proxy_settings(snapshot.with_changes(plan.changes, version=snapshot.version + 1))
     if settings.dns_provider:
@@ -128,16 +127,8 @@ async def _check_dns_provider(snapshot: Snapshot, requested: ProxySpec, fields: 
 
 
 def _route_list(
-    snapshot: Snapshot, rights: Rights, reports: Sequence["ProxyReport"], now: float
+    snapshot: Snapshot, rights: Rights, reports: Sequence[ProxyReport], now: float
 ) -> pb.ListRoutesResponse:
-    from pyswarm.manager.features.routes.certificates.challenge_records import removal_warnings
-    from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
-    from pyswarm.manager.features.routes.certificates.status import certificate_status
-    from pyswarm.manager.features.routes.haproxy.maps import route_id
-    from pyswarm.manager.features.routes.protection import password_problem
-    from pyswarm.manager.features.routes.status import pending_routes, proxy_problem, reload_seconds
-    from pyswarm.manager.features.routes.task_pools import sticky_problems
-
     routes = with_shared_certificates(snapshot, [r for r in all_routes(snapshot) if rights.can_see(r.service)])
     with rights.masking_errors():
         response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot)) if routes else "")
@@ -172,8 +163,6 @@ def _route_list(
 
 
 def _proxy_info(snapshot: Snapshot) -> pb.ProxyInfo:
-    from pyswarm.manager.features.routes.settings import with_defaults
-
     proxy = snapshot.find(Proxy, PROXY_NAME) or Proxy(PROXY_NAME)
     network = snapshot.find(Network, PROXY_NETWORK_ID)
     return pb.ProxyInfo(

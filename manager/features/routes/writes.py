@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
+from pyswarm.manager.features.routes.checks import check_routes
 from pyswarm.manager.features.routes.network import (
     PROXY_NETWORK,
     ensure_proxy_network,
@@ -73,7 +74,6 @@ def finish_routes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change
     """
     if not (has_routes(snapshot) or any(map(_writes_routes, changes)) or proxy_service(snapshot)):
         return tuple(changes)
-    from pyswarm.manager.features.routes.checks import check_routes
 
     return (*changes, *check_routes(snapshot, changes))
 

@@ -2,12 +2,14 @@
 
 from collections.abc import Callable
 from math import nan
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyswarm.common.clock import Clock, wall_offset
 from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.features.usage.collector import UsageCollector
 from pyswarm.manager.features.usage.history import POINTS_MAX, STEP_SECONDS
+from pyswarm.manager.features.usage.query import UsageQuery, find_named
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.time_slices import run_sliced
@@ -15,12 +17,9 @@ from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import usage_pb2 as pb
 from pyswarm.proto.v1 import usage_pb2_grpc
 
-if TYPE_CHECKING:
-    from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
-
 
 class UsageServicer(usage_pb2_grpc.UsageServicer):
-    """`dispatcher` returns None unless this manager is the leader. query.py is imported lazily, to save memory."""
+    """`dispatcher` returns None unless this manager is the leader."""
 
     def __init__(
         self, *, store: Store, consensus: Consensus, clock: Clock, dispatcher: Callable[[], "Dispatcher | None"]
@@ -31,8 +30,6 @@ class UsageServicer(usage_pb2_grpc.UsageServicer):
         self._dispatcher = dispatcher
 
     async def GetUsage(self, request: pb.GetUsageRequest, context: Any) -> pb.GetUsageResponse:
-        from pyswarm.manager.features.usage.query import UsageQuery
-
         collector = await self._collector()
         summary = await collector.summary()
         query = UsageQuery(
@@ -41,8 +38,6 @@ class UsageServicer(usage_pb2_grpc.UsageServicer):
         return await run_sliced(query.answer(), self._clock)
 
     async def GetUsageHistory(self, request: pb.GetUsageHistoryRequest, context: Any) -> pb.GetUsageHistoryResponse:
-        from pyswarm.manager.features.usage.query import find_named
-
         history, rights = (await self._collector()).history, caller_rights()
         services, nodes = await run_sliced(
             find_named(self._store.view, rights, services=request.services, nodes=request.nodes), self._clock

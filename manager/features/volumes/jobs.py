@@ -8,6 +8,8 @@ contains its attempt number, because an agent runs each id only once. results.py
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from pyswarm.common.restic.repository import parse_credentials, repository_password, volume_repository
+from pyswarm.common.restic.retention import DEFAULT_KEEP
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.core.operations.secrets import newest_secret
 from pyswarm.manager.features.volumes.cluster.jobs import (
@@ -100,9 +102,6 @@ def target_problem(snapshot: Snapshot, operation: VolumeOperation) -> tuple[str,
     """Return the error and the remedy if the operation needs its backup target now, and cannot use it."""
     if not _needs_target(operation):
         return None
-    # Imported lazily, because most clusters have no backup target.
-    from pyswarm.common.restic.repository import parse_credentials
-
     name = operation.target
     target = snapshot.find(BackupTarget, name)
     if target is None:
@@ -215,9 +214,6 @@ def _operation_message(snapshot: Snapshot, job: OperationJob) -> pb.VolumeJob:
 
 
 def _add_repositories(snapshot: Snapshot, operation: VolumeOperation, message: pb.VolumeJob) -> None:
-    from pyswarm.common.restic.repository import parse_credentials, repository_password, volume_repository
-    from pyswarm.common.restic.retention import DEFAULT_KEEP
-
     target = snapshot.find(BackupTarget, operation.target)
     assert target is not None, "without its target the operation has no job"
     message.target_name, message.target_url = target.id, target.url

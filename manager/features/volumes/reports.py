@@ -6,6 +6,8 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.reconcile import apply_report
+from pyswarm.manager.features.volumes.results import apply_result
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
@@ -22,8 +24,6 @@ class VolumeReportsServicer(volume_jobs_pb2_grpc.VolumeReportsServicer):
         self._clock = clock
 
     async def ReportVolumeJob(self, request: pb.VolumeJobResult, _context: Any) -> pb.ReportVolumeJobResponse:
-        from pyswarm.manager.features.volumes.results import apply_result  # most clusters never need it
-
         node_id = current_caller().node_id
         # A commit depends on other volumes' records, which requests create under this lock.
         async with self._writer.serialized():
@@ -35,8 +35,6 @@ class VolumeReportsServicer(volume_jobs_pb2_grpc.VolumeReportsServicer):
         return pb.ReportVolumeJobResponse()
 
     async def ReportPool(self, request: pb.PoolReport, _context: Any) -> pb.ReportPoolResponse:
-        from pyswarm.manager.features.volumes.cluster.reconcile import apply_report
-
         node_id, now = current_caller().node_id, self._clock.now()
         pool = self._pools.add(self._store.view, node_id, request, now=now)
         if apply_report(self._store.view, node_id, pool, now=now).changes:

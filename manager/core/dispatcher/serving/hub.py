@@ -14,6 +14,7 @@ from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
 from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.api.batched_encoding import in_batches
 from pyswarm.manager.core.dispatcher.assignments import affects_assignments, changes_logins, replaces_in_place
+from pyswarm.manager.core.dispatcher.floating_address import floating_assignments
 from pyswarm.manager.core.dispatcher.networks.network_table import changes_data_path_roles
 from pyswarm.manager.core.dispatcher.placement_pressure import PlacementPressure
 from pyswarm.manager.core.dispatcher.reports import withdrawal_reports
@@ -217,7 +218,6 @@ class Dispatcher:
             return
         if events is not None and not any(isinstance(event.object, Node | Cluster) for event in events):
             return
-        from pyswarm.manager.core.dispatcher.floating_address import floating_assignments
 
         previous, self.floating = self.floating, floating_assignments(snapshot)
         for node_id in sorted(previous.keys() | self.floating.keys()):

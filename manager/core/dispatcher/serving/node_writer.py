@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
 from pyswarm.manager.core.dispatcher.conditions import Conditions, merge_conditions
+from pyswarm.manager.core.dispatcher.floating_address import sanitize_floating_status
 from pyswarm.manager.core.dispatcher.networks.node_numbers import NUMBER_MAX, NodeNumbers
 from pyswarm.manager.core.dispatcher.serving.descriptions import description_for_format
 from pyswarm.manager.core.leader.runner import retry_transient
@@ -75,8 +76,6 @@ class NodeWriter:
 
     def note_floating_status(self, node_id: str, status: FloatingStatus | None) -> None:
         if status is not None:
-            from pyswarm.manager.core.dispatcher.floating_address import sanitize_floating_status
-
             status = sanitize_floating_status(status)
         self._floating[node_id] = status
         self.mark_dirty(node_id)

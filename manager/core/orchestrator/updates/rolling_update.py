@@ -39,6 +39,8 @@ from pyswarm.manager.core.orchestrator.updates.retry import (
     retry_reason,
 )
 from pyswarm.manager.core.tasks.placement import satisfies
+from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes
+from pyswarm.manager.features.routes.option_guards import with_current_protection
 from pyswarm.manager.features.routes.writes import as_requested, finish_routes, prepare_proxy_network
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -306,9 +308,6 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
     assert service.previous_spec is not None
     requested = as_requested(service.previous_spec)
     if service.spec.endpoint_spec.routes:
-        from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes  # not loaded in other clusters
-        from pyswarm.manager.features.routes.option_guards import with_current_protection
-
         check_rollback_keeps_routes(snapshot, service)
         (requested,) = with_current_protection(snapshot, (service,), (requested,))
     view, restored = restore_removed_networks(snapshot, service, service.previous_spec)

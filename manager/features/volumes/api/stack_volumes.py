@@ -1,7 +1,6 @@
 """The StackVolumes service: list and remove a stack's `local` volumes, and look up the `VOLUME`s of an image.
 
-manager/features/volumes/stack_volumes.py decides, and is imported by the first call. The node's side is
-worker/agent/node_storage.py.
+manager/features/volumes/stack_volumes.py decides. The node's side is worker/agent/node_storage.py.
 """
 
 import asyncio
@@ -19,6 +18,8 @@ from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.core.operations.cluster_images import images_named, is_up
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.features.volumes import stack_volumes as rules
+from pyswarm.manager.features.volumes.stack_volumes import stack_volumes
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
@@ -56,8 +57,6 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
         self._query_node = query_node
 
     async def ListStackVolumes(self, request: pb.ListStackVolumesRequest, context: Any) -> pb.ListStackVolumesResponse:
-        from pyswarm.manager.features.volumes.stack_volumes import stack_volumes
-
         check_stack_request(caller_rights(), request.stack)
         await self._consensus.read_barrier()
         # Scanning the services and the records is too slow for the event loop.
@@ -67,8 +66,6 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
     async def RemoveStackVolume(
         self, request: pb.RemoveStackVolumeRequest, context: Any
     ) -> pb.RemoveStackVolumeResponse:
-        from pyswarm.manager.features.volumes import stack_volumes as rules
-
         stack, name, node_id, rights = request.stack, request.name, request.node_id, caller_rights()
         check_stack_request(rights, stack)
         await self._consensus.read_barrier()

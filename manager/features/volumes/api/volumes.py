@@ -1,6 +1,6 @@
 """The Volumes service: cluster volumes, and the backups, restores and moves of all volumes.
 
-The decisions are in manager/features/volumes. They are imported by the first call, since most clusters make none.
+The decisions are in manager/features/volumes.
 """
 
 import asyncio
@@ -14,6 +14,23 @@ from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.requests import (
+    create,
+    fail_over,
+    one_cluster_volume,
+    remove,
+    take_snapshot,
+    update,
+)
+from pyswarm.manager.features.volumes.cluster.space import check_new_limit, pool_status
+from pyswarm.manager.features.volumes.cluster.status import cluster_status
+from pyswarm.manager.features.volumes.data_sources import local_data_problem
+from pyswarm.manager.features.volumes.health import backup_health
+from pyswarm.manager.features.volumes.lookup import one_volume
+from pyswarm.manager.features.volumes.requests import back_up, discard, forget, move, one_operation, set_policy, verify
+from pyswarm.manager.features.volumes.restore_request import restore, unchanged_volumes
+from pyswarm.manager.features.volumes.transitions import cancel
+from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.kinds import YES, nodes_with_data
@@ -53,8 +70,6 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         return await asyncio.to_thread(list_volumes, snapshot, caller_rights(), request, self._clock.now(), self._pools)
 
     async def CreateClusterVolume(self, request: pb.CreateClusterVolumeRequest, context: Any) -> pb.ManagedVolume:
-        from pyswarm.manager.features.volumes.cluster.requests import create, one_cluster_volume
-
         name, options, labels, new_id = request.name, request.options, request.labels, self._entropy.new_id
         version, plan = await self._write(
             lambda snapshot: create(
@@ -65,9 +80,6 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         return to_message(volume, pb.ManagedVolume)
 
     async def UpdateClusterVolume(self, request: pb.UpdateClusterVolumeRequest, context: Any) -> pb.ManagedVolume:
-        from pyswarm.manager.features.volumes.cluster.requests import one_cluster_volume, update
-        from pyswarm.manager.features.volumes.cluster.space import check_new_limit
-
         def decide(snapshot: Snapshot) -> Plan:
             hint = " The options of a `local` volume cannot be changed, only its backups: --backup, --backup-schedule."
             volume = one_cluster_volume(snapshot, request.name, hint=hint)
@@ -80,43 +92,28 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
     async def RemoveClusterVolume(
         self, request: pb.RemoveClusterVolumeRequest, context: Any
     ) -> pb.RemoveClusterVolumeResponse:
-        from pyswarm.manager.features.volumes.cluster.requests import one_cluster_volume, remove
-
         await self._write(lambda snapshot: remove(snapshot, one_cluster_volume(snapshot, request.name)))
         return pb.RemoveClusterVolumeResponse()
 
     async def SnapshotVolume(self, request: pb.SnapshotVolumeRequest, context: Any) -> pb.VolumeOperation:
-        from pyswarm.manager.features.volumes.cluster.requests import take_snapshot
-
         return await self._start(take_snapshot, request.volume, label=request.label)
 
     async def FailoverVolume(self, request: pb.FailoverVolumeRequest, context: Any) -> pb.VolumeOperation:
-        from pyswarm.manager.features.volumes.cluster.requests import fail_over
-
         return await self._start(fail_over, request.volume, pools=self._pools)
 
     async def SetBackupPolicy(self, request: pb.SetBackupPolicyRequest, context: Any) -> pb.ManagedVolume:
-        from pyswarm.manager.features.volumes.requests import set_policy
-
         fields = {field.name: value for field, value in request.ListFields() if field.name != "volume"}
         return await self._change(
             request.volume, lambda snapshot, volume: set_policy(snapshot, volume, fields, now=self._clock.now())
         )
 
     async def BackupVolume(self, request: pb.BackupVolumeRequest, context: Any) -> pb.VolumeOperation:
-        from pyswarm.manager.features.volumes.requests import back_up
-
         return await self._start(back_up, request.volume, target=request.target, is_live=request.is_live)
 
     async def VerifyVolume(self, request: pb.VerifyVolumeRequest, context: Any) -> pb.VolumeOperation:
-        from pyswarm.manager.features.volumes.requests import verify
-
         return await self._start(verify, request.volume)
 
     async def PlanVolumeRestore(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeRestorePlan:
-        from pyswarm.manager.features.volumes.lookup import one_volume
-        from pyswarm.manager.features.volumes.restore_request import restore, unchanged_volumes
-
         await self._consensus.read_barrier()
         snapshot, now = self._store.view, self._clock.now()
         volume = one_volume(snapshot, request.volume.name, request.volume.node)
@@ -127,36 +124,23 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         return pb.VolumeRestorePlan(volumes=parts, unchanged=unchanged_volumes(snapshot, volume, operation))
 
     async def RestoreVolume(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeOperation:
-        from pyswarm.manager.features.volumes.restore_request import restore
-
         return await self._start(restore, request.volume, **_restore_options(request))
 
     async def MoveVolume(self, request: pb.MoveVolumeRequest, context: Any) -> pb.VolumeOperation:
-        from pyswarm.manager.features.volumes.requests import move
-
         return await self._start(move, request.volume, to_node=request.to_node)
 
     async def DiscardVolumeCopy(self, request: pb.DiscardVolumeCopyRequest, context: Any) -> pb.ManagedVolume:
-        from pyswarm.manager.features.volumes.requests import discard
-
         return await self._change(request.volume, lambda snapshot, volume: discard(snapshot, volume, request.id))
 
     async def ForgetVolume(self, request: pb.ForgetVolumeRequest, context: Any) -> pb.ForgetVolumeResponse:
-        from pyswarm.manager.features.volumes.requests import forget
-
         await self._commit(request.volume, forget)
         return pb.ForgetVolumeResponse()
 
     async def GetVolumeOperation(self, request: pb.VolumeOperationId, context: Any) -> pb.VolumeOperation:
-        from pyswarm.manager.features.volumes.requests import one_operation
-
         await self._consensus.read_barrier()
         return to_message(one_operation(self._store.view, request.id), pb.VolumeOperation)
 
     async def CancelVolumeOperation(self, request: pb.VolumeOperationId, context: Any) -> pb.VolumeOperation:
-        from pyswarm.manager.features.volumes.requests import one_operation
-        from pyswarm.manager.features.volumes.transitions import cancel
-
         async with self._writer.serialized():
             version, plan = await self._writer.update(
                 lambda snapshot: cancel(snapshot, one_operation(snapshot, request.id), now=self._clock.now())
@@ -179,8 +163,6 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         return _written_volume(*await self._commit(selector, decide))
 
     async def _commit(self, selector: pb.VolumeSelector, decide: _Decide) -> tuple[int, Plan]:
-        from pyswarm.manager.features.volumes.lookup import one_volume
-
         return await self._write(lambda snapshot: decide(snapshot, one_volume(snapshot, selector.name, selector.node)))
 
     async def _write(self, decide: Callable[[Snapshot], Plan]) -> tuple[int, Plan]:
@@ -205,12 +187,6 @@ def list_volumes(
     snapshot: Snapshot, rights: Rights, request: pb.ListManagedVolumesRequest, now: float, pools: PoolReports
 ) -> pb.ListManagedVolumesResponse:
     """Return the volumes that the caller may see, by name and node, with their unfinished operations (pure)."""
-    from pyswarm.manager.features.volumes.cluster.space import pool_status
-    from pyswarm.manager.features.volumes.cluster.status import cluster_status
-    from pyswarm.manager.features.volumes.data_sources import local_data_problem
-    from pyswarm.manager.features.volumes.health import backup_health
-    from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
-
     response, users = pb.ListManagedVolumesResponse(), ClusterUsers(snapshot)
     stored = snapshot.found_by(ManagedVolume, "volume", request.name) if request.name else snapshot.all(ManagedVolume)
     unrecorded = unrecorded_volumes(snapshot) if request.with_unrecorded else []
