@@ -44,8 +44,8 @@ def enable() -> None:
 
 def fence() -> None:
     """Apply the rules, and save them so that the worker restores them after a ruleset flush."""
+    from pyswarm.worker.kernel.nft import PacketFilter
     from pyswarm.worker.network.firewall.firewall import CLOUD_RULES_FILE
-    from pyswarm.worker.network.kernel.nft import PacketFilter
 
     run = NodePaths.from_environment().run
     run.mkdir(parents=True, exist_ok=True)

@@ -28,7 +28,7 @@ NODE_ONLY = (
     "common.node.resource_probes",
     "common.procfs",
     "proto.v1.*",
-    "worker.network.kernel.*",
+    "worker.kernel.*",
 )
 """Modules whose Linux-only functions are called only on a native Linux node, and generated code."""
 

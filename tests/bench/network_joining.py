@@ -23,11 +23,11 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import LocalNodeInfo, NetworkSettings, NetworkViewUpdate
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.dns import controller
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.network.dns import controller
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.model.views import NetworkUpdate
 from pyswarm.worker.network.networks import Networks
-from pyswarm.worker.network.views import NetworkUpdate
 
 CONTAINERS = 50
 """Of each kind, in turn."""

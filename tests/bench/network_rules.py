@@ -21,9 +21,9 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.network.overlay_nodes import Node, Nodes, endpoint
 
 from pyswarm.proto.model.network_views import NetworkService, NetworkSettings, NetworkViewUpdate
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.nft import PacketFilter
-from pyswarm.worker.network.views import NetworkUpdate, apply_updates
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.network.model.views import NetworkUpdate, apply_updates
 
 SERVICES, BACKENDS = 1_000, 10
 CHANGES = 400

@@ -40,7 +40,7 @@ from peers.docker_api import clients
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import REGISTRY
-from pyswarm.worker.network.kernel.namespaces import NamespaceHandle
+from pyswarm.worker.kernel.namespaces import NamespaceHandle
 
 EDIT_AIM, UNCHANGED_AIM = 0.7, 1.0
 PORT = 8000

@@ -18,7 +18,7 @@ import dns.rdatatype
 from lib.pebble import DnsServer, running_server
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 
 KEY = "dGhlIGtleSBvZiB0aGUgdGVzdHMnIG5hbWUgc2VydmVyIQ=="
 WRONG_KEY = "YSBrZXkgdGhhdCB0aGUgc2VydmVyIGRvZXMgbm90IGhhdmUh"

@@ -24,8 +24,8 @@ from pyswarm.common import log as logging
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.dns.controller import DnsController
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.network.dns.controller import DnsController
 from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.processes import Process
 from pyswarm.worker.supervisor.server import SupervisorServer

@@ -16,7 +16,7 @@ from lib.network.mesh_machines import ip_batch, set_sysctl
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.switch import BRIDGE
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 
 HUB = "m1"
 VPN_ADDRESSES = {HUB: "10.99.0.1", "w1": "10.99.0.2", "w2": "10.99.0.3"}

@@ -17,7 +17,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
-from pyswarm.worker.network.views import Views
+from pyswarm.worker.network.model.views import Views
 
 WEB = a_service_on("web", "net")
 TASK = replace(a_task(service=WEB, node="n1"), addresses=("10.0.0.2",))

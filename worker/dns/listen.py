@@ -12,7 +12,7 @@ from pathlib import Path
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.supervisor.dns_sockets import DnsSockets
 
 RECEIVE_BUFFER_BYTES = 4 << 20

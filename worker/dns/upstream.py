@@ -154,6 +154,6 @@ def _new_socket(family: int, kind: int, namespace: str) -> socket.socket:
     if not namespace:
         return socket.socket(family, kind)
     # Imported lazily: few nodes have such a container, and entering a namespace needs ctypes, which costs memory.
-    from pyswarm.worker.network.kernel import namespaces
+    from pyswarm.worker.kernel import namespaces
 
     return namespaces.within(Path(namespace), lambda: socket.socket(family, kind))

@@ -9,8 +9,8 @@ from ipaddress import IPv4Interface
 
 from pyswarm.common.node.addresses import FLOATING_LABEL
 from pyswarm.worker.floating.candidacy import LocalAddress
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
-from pyswarm.worker.network.rtnetlink.addresses import del_address, renew_address
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
+from pyswarm.worker.kernel.rtnetlink.addresses import del_address, renew_address
 
 ARP_PROBES = 3
 ARP_WAIT_SECONDS = 0.2

@@ -1,6 +1,6 @@
 """The agent's facade for the node's network: join a container to its networks, publish its ports, and remove it.
 
-The work is done by independent components: the host side (`host_network.py`), the overlay namespace,
+The work is done by independent components: the host side (`node/host_network.py`), the overlay namespace,
 DNS, and the data path to other nodes. This module calls them in the right order.
 """
 
@@ -21,8 +21,11 @@ from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, DataPath, Netwo
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network.connected import ManualConnections
-from pyswarm.worker.network.container_links import (
+from pyswarm.worker.kernel import dumps, namespaces
+from pyswarm.worker.kernel.socket_tables import has_connection, has_listener, listeners_of, read_listeners
+from pyswarm.worker.network.datapath.guard import Guard
+from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
+from pyswarm.worker.network.model.container_links import (
     PROXY_LINK,
     NetworkAddress,
     NetworkRequest,
@@ -30,25 +33,22 @@ from pyswarm.worker.network.container_links import (
     is_internal_only,
     link_name,
 )
-from pyswarm.worker.network.datapath.guard import Guard
-from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
-from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
-from pyswarm.worker.network.health import network_conditions
-from pyswarm.worker.network.host_network import AttachOptions, NodeNetwork, Ports
-from pyswarm.worker.network.hostname_ports import redirect_ports_to
-from pyswarm.worker.network.kernel import dumps, namespaces
-from pyswarm.worker.network.on_demand import OnDemandDns, OnDemandOverlay, OnDemandProber
+from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
+from pyswarm.worker.network.model.updates import NetworkUpdate
+from pyswarm.worker.network.model.views import Views
+from pyswarm.worker.network.node.connected import ManualConnections
+from pyswarm.worker.network.node.host_network import AttachOptions, NodeNetwork, Ports
+from pyswarm.worker.network.node.hostname_ports import redirect_ports_to
+from pyswarm.worker.network.node.on_demand import OnDemandDns, OnDemandOverlay, OnDemandProber
+from pyswarm.worker.network.node.port_map import exempt_from_port_maps, map_ports
+from pyswarm.worker.network.node.view_file import ViewFile
+from pyswarm.worker.network.node.view_sync import ViewSync
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
-from pyswarm.worker.network.port_map import exempt_from_port_maps, map_ports
-from pyswarm.worker.network.socket_tables import has_connection, has_listener, listeners_of, read_listeners
-from pyswarm.worker.network.updates import NetworkUpdate
-from pyswarm.worker.network.view_file import ViewFile
-from pyswarm.worker.network.view_sync import ViewSync
-from pyswarm.worker.network.views import Views
+from pyswarm.worker.network.repair.health import network_conditions
 
 if TYPE_CHECKING:
-    from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
+    from pyswarm.worker.network.node.sandboxes import StandaloneSandboxes
     from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 
@@ -366,7 +366,7 @@ class Networks:
         return self._standalone.by_id if self._standalone is not None else {}
 
     def _load_standalone(self) -> "StandaloneSandboxes":
-        from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
+        from pyswarm.worker.network.node.sandboxes import StandaloneSandboxes
 
         self._standalone = StandaloneSandboxes(self._paths, self._host, self._overlay, self._dns, self._view_sync)
         self._has_standalone.set()

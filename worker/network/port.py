@@ -11,8 +11,8 @@ from typing import Protocol
 from msgspec import Struct
 
 from pyswarm.proto.model.objects import Listeners
-from pyswarm.worker.network.container_links import NetworkRequest, Ports
-from pyswarm.worker.network.updates import NetworkUpdate
+from pyswarm.worker.network.model.container_links import NetworkRequest, Ports
+from pyswarm.worker.network.model.updates import NetworkUpdate
 
 LOOPBACK = "127.0.0.1"
 

@@ -15,12 +15,12 @@ from lib.network.routed_node import LAN, NODE, RoutedNode, published, routed_nod
 from lib.timeouts import eventually
 
 from pyswarm.deploy.boot import service
-from pyswarm.worker.dns.controller import ServerActivation
-from pyswarm.worker.network import host_network
+from pyswarm.worker.kernel import dumps
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.network.dns.controller import ServerActivation
 from pyswarm.worker.network.firewall.firewall import CLOUD_TABLE
 from pyswarm.worker.network.firewall.rules import TABLE
-from pyswarm.worker.network.kernel import dumps
-from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.network.node import host_network
 
 pytestmark = pytest.mark.kernel
 

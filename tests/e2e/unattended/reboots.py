@@ -27,7 +27,7 @@ from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.proto.model.states import Availability, NodeState
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 
 URL = "http://shop.test/"
 REBOOT = ("node", "reboot")

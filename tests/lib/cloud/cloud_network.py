@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from ipaddress import IPv4Address, IPv4Network
 from socketserver import BaseRequestHandler, BaseServer, UDPServer
 
-from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.nft import PacketFilter
 
 METADATA = "169.254.169.254"
 GATEWAY = "192.0.2.1"

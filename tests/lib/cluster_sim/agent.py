@@ -23,7 +23,7 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, NodeCondition
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
-from pyswarm.worker.network.views import Views, apply_updates
+from pyswarm.worker.network.model.views import Views, apply_updates
 
 CALL_SECONDS = 1.0
 RETRY_SECONDS = (0.1, 0.4)

@@ -6,10 +6,10 @@ import socket
 from collections.abc import Collection, Mapping
 
 from pyswarm.proto.model.objects import Listeners
-from pyswarm.worker.network.container_links import NetworkRequest, Ports
+from pyswarm.worker.kernel.socket_tables import has_connection, has_listener
+from pyswarm.worker.network.model.container_links import NetworkRequest, Ports
+from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.network.port import JoinedNetwork
-from pyswarm.worker.network.socket_tables import has_connection, has_listener
-from pyswarm.worker.network.updates import NetworkUpdate
 
 
 class FakeNetwork:

@@ -13,7 +13,7 @@ from lib.network.mesh_machines import socket_in
 from lib.notification_receivers import HttpReceiver
 
 from pyswarm.deploy.lab.topology import GATEWAY
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 
 FLOATING_ADDRESSES = ("10.77.9.1", "10.77.9.2")
 

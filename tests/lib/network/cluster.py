@@ -20,15 +20,15 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, NetworkViewUpdate, Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.dns import controller
-from pyswarm.worker.dns.controller import ServerActivation
-from pyswarm.worker.network import host_network
-from pyswarm.worker.network.container_links import NetworkRequest
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.datapath import guard, prober
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.dns import controller
+from pyswarm.worker.network.dns.controller import ServerActivation
+from pyswarm.worker.network.model.container_links import NetworkRequest
+from pyswarm.worker.network.model.views import NetworkUpdate
 from pyswarm.worker.network.networks import Networks
+from pyswarm.worker.network.node import host_network
 from pyswarm.worker.network.overlay import overlay, router
-from pyswarm.worker.network.views import NetworkUpdate
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ import sys
 from lib.cluster import Cluster, Replica
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 
 PORT = 8090
 

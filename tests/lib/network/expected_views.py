@@ -28,7 +28,7 @@ from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkViewUpdate,
 from pyswarm.proto.model.networks import DataPath, NetworkReference, NetworkSpec, Subnet, VirtualAddress
 from pyswarm.proto.model.objects import Attachment, Network, Node, Revision, Service, Task
 from pyswarm.proto.model.spec import PortConfig
-from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
 
 ALL_KINDS = ("task", "payload", "volume", "place", "network", "mesh", "packed")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from lib.network.mesh_machines import ANSWER_SECONDS, socket_in
 
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 
 NO_REPLY_SECONDS = 0.05
 """The kernel passes a packet between namespaces within the call that sends it."""

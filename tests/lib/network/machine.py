@@ -6,8 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 
 T = TypeVar("T")
 

@@ -17,10 +17,9 @@ from lib.network.machine import Machine, await_local_address
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Peer, Share
 from pyswarm.proto.model.networks import DataPath
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.host_network import DEFAULT_OPTIONS, AttachOptions, NodeNetwork, Ports
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.network.node.host_network import DEFAULT_OPTIONS, AttachOptions, NodeNetwork, Ports
 
 T = TypeVar("T")
 

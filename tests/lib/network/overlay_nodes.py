@@ -25,13 +25,12 @@ from pyswarm.proto.model.network_views import (
 )
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.rtnetlink import EXISTS, LOOPBACK_INDEX, NOT_FOUND, RtnetlinkSocket
+from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
+from pyswarm.worker.network.model.views import Delta, NetworkUpdate, Views, apply_updates
 from pyswarm.worker.network.overlay.layout import ENCRYPTION_DEVICE
 from pyswarm.worker.network.overlay.overlay import Overlay
-from pyswarm.worker.network.rtnetlink import EXISTS, LOOPBACK_INDEX, NOT_FOUND, RtnetlinkSocket
-from pyswarm.worker.network.tunnel_addressing import tunnel_address
-from pyswarm.worker.network.views import Delta, NetworkUpdate, Views, apply_updates
 
 T = TypeVar("T")
 

@@ -11,9 +11,9 @@ from typing import Any, TypeVar
 from lib.network.machine import Machine, await_local_address
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, NetworkSettings, NetworkViewUpdate, Peer
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
-from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
+from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
 
 T = TypeVar("T")
 

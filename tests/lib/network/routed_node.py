@@ -21,9 +21,8 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.standalone import PortBinding, StandaloneEndpoint, StandaloneSpec
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.kernel import namespaces, rtnetlink
 from pyswarm.worker.network.host.plan import IPV4, IPV6
-from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.standalone.sandbox import port_target_of
 from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks

@@ -7,8 +7,8 @@ from lib.shapes.parts import Work, shape
 
 from pyswarm.proto.model.network_views import NetworkSettings, Share
 from pyswarm.proto.model.standalone import PortBinding
+from pyswarm.worker.network.model.views import Views, apply_updates
 from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment, join_update, shadowed_port_problems
-from pyswarm.worker.network.views import Views, apply_updates
 from pyswarm.worker.standalone.networks.ports import ANY, FREE_PORTS, PortChooser
 
 

@@ -11,7 +11,7 @@ from lib.timeouts import eventually
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks.journal import Journal
-from pyswarm.worker.network.host.addresses import Addresses
+from pyswarm.worker.network.node.addresses import Addresses
 
 pytestmark = pytest.mark.kernel
 

@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 from pyswarm.worker.agent.relay.connections import forward_connection
 from pyswarm.worker.agent.relay.outbox import Outbox
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 
 pytestmark = pytest.mark.kernel
 

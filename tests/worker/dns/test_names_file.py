@@ -9,10 +9,11 @@ from hypothesis import strategies as st
 from lib.examples import examples
 
 from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkSettings, NetworkViewUpdate
-from pyswarm.worker.dns import answers, entries, names_file, records, wire
+from pyswarm.worker.dns import answers, names_file, records, wire
 from pyswarm.worker.dns.names_file import Reader, Writer, registered_clients
 from pyswarm.worker.dns.zone import Zone
-from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.network.dns import entries
+from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
 
 SETTINGS = NetworkSettings("net", "10.0.0.0/24")
 WORDS = st.sampled_from(["a", "b", "c"])

@@ -17,8 +17,7 @@ import pytest
 from pyswarm.worker.dns import records, server, wire
 from pyswarm.worker.dns.names_file import Writer
 from pyswarm.worker.dns.upstream import ForwardPolicy
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces, rtnetlink
 
 pytestmark = pytest.mark.kernel
 

@@ -16,13 +16,12 @@ from lib.network.machine import await_local_address
 from lib.network.mesh_machines import CLIENT, CLIENT6, Machines, Node, Program, ask, ip_batch, reaches, socket_in
 
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
-from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.network.host import isolation
 from pyswarm.worker.network.host.ipam import address6_of
 from pyswarm.worker.network.host.plan import hardware_address_of
-from pyswarm.worker.network.host_network import AttachOptions
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.network.node.host_network import AttachOptions
 
 pytestmark = pytest.mark.kernel
 
@@ -106,7 +105,7 @@ def test_published_ports_work_from_and_to_isolated_containers(machines: Machines
 
 def test_attaching_waits_until_the_ipv6_address_is_active(machines: Machines, monkeypatch: pytest.MonkeyPatch):
     """A busy kernel activates an address late. Duplicate address detection makes it late every time."""
-    monkeypatch.setattr("pyswarm.worker.network.rtnetlink.addresses._NO_DUPLICATE_DETECTION", 0)
+    monkeypatch.setattr("pyswarm.worker.kernel.rtnetlink.addresses._NO_DUPLICATE_DETECTION", 0)
     monkeypatch.setattr("pyswarm.worker.network.host.links._CARRIER_SECONDS", 30)
     node = machines.nodes[1]
     inside = node.run_task("new", joining=AttachOptions(has_ipv6=True)).namespace

@@ -14,12 +14,12 @@ from lib.network.overlay_nodes import NETWORKS, Box, endpoint
 from pyswarm.proto.model.conditions import NETWORK_UNAVAILABLE
 from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkService, NetworkSettings, NetworkViewUpdate, Share
 from pyswarm.proto.model.standalone import PortBinding
-from pyswarm.worker.network import container_ends
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.host.joining import AttachOptions
-from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.local_bridges.layout import BridgePort
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.repair import container_ends
 from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]

@@ -7,8 +7,8 @@ import pytest
 from lib.network.machine import Machine
 from lib.network.mesh_machines import socket_in
 
+from pyswarm.worker.kernel import dumps
 from pyswarm.worker.network.host import listeners
-from pyswarm.worker.network.kernel import dumps
 
 pytestmark = pytest.mark.kernel
 

@@ -10,10 +10,10 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import LocalNodeInfo, NetworkSettings, NetworkViewUpdate
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.dns.controller import ServerActivation
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.dns.controller import ServerActivation
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.model.views import NetworkUpdate
 from pyswarm.worker.network.networks import Networks
-from pyswarm.worker.network.views import NetworkUpdate
 
 pytestmark = pytest.mark.kernel
 

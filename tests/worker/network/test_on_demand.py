@@ -20,23 +20,23 @@ from pyswarm.proto.model.network_views import (
 )
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.dns.controller import ServerActivation
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 from pyswarm.worker.network.datapath import prober
+from pyswarm.worker.network.dns.controller import ServerActivation
 from pyswarm.worker.network.host.plan import ACCESS_TABLES, MESH
 from pyswarm.worker.network.mesh.rules import BALANCING_TABLES
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.network.networks import Networks
-from pyswarm.worker.network.updates import NetworkUpdate
 
 pytestmark = pytest.mark.kernel
 
 OVERLAY = "pyswarm.worker.network.overlay.overlay"
 ON_DEMAND = (
     OVERLAY,
-    "pyswarm.worker.dns.controller",
+    "pyswarm.worker.network.dns.controller",
     "pyswarm.worker.network.datapath.prober",
     "pyswarm.worker.network.mesh.mesh",
-    "pyswarm.worker.network.standalone.containers",
+    "pyswarm.worker.network.node.sandboxes",
     "pyswarm.worker.network.standalone.host_access",
 )
 PLACE = LocalNodeInfo(1, 4789, is_entry=True)

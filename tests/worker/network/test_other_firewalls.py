@@ -10,10 +10,10 @@ import pytest
 from lib.network.machine import Machine
 from lib.timeouts import eventually
 
-from pyswarm.worker.network import host_network
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.host.plan import BRIDGE
-from pyswarm.worker.network.host_network import NodeNetwork
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.node import host_network
+from pyswarm.worker.network.node.host_network import NodeNetwork
 
 pytestmark = [
     pytest.mark.kernel,

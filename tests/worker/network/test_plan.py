@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyswarm.proto.errors import ResourceExhausted
+from pyswarm.worker.kernel.conntrack_entry import ConntrackEntry
+from pyswarm.worker.kernel.routes import parse
 from pyswarm.worker.network.host.ipam import SUBNETS, choose_subnet, claim, gateway_of
 from pyswarm.worker.network.host.plan import IPV4, hardware_address_of, host_link
 from pyswarm.worker.network.host.ports import OpenPorts, Target, is_stale, opened, table_of
-from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
-from pyswarm.worker.network.kernel.routes import parse
 
 SUBNET = ipaddress.IPv4Network("172.30.0.0/16")
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from lib.network.machine import Machine
 
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.host.plan import BRIDGE
-from pyswarm.worker.network.host_network import AttachOptions, NodeNetwork
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.node.host_network import AttachOptions, NodeNetwork
 
 pytestmark = pytest.mark.kernel
 

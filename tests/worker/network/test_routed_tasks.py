@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkService, NetworkSettings, NetworkViewUpdate
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
-from pyswarm.worker.dns import entries
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.dns import entries
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
 
 pytestmark = pytest.mark.kernel
 

@@ -21,13 +21,14 @@ from pyswarm.proto.model.network_views import (
     NetworkViewUpdate,
     Share,
 )
-from pyswarm.worker.dns import entries, records
-from pyswarm.worker.network.backend_filter import BackendFilter
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.dns import records
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.datapath import rounds
-from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.network.dns import entries
+from pyswarm.worker.network.model.backend_filter import BackendFilter
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
+from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
 
 pytestmark = pytest.mark.long
 

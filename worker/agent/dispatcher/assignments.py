@@ -25,7 +25,7 @@ from pyswarm.proto.model.spec import PortConfig, TaskSpec
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
-from pyswarm.worker.network.updates import NetworkUpdate
+from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.secrets.payloads import Template
 
 log = get_logger(__name__)

@@ -19,7 +19,7 @@ from pyswarm.proto.errors import Reason, Unavailable
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 from pyswarm.worker.agent.relay.outbox import Outbox
-from pyswarm.worker.network.kernel.namespaces import visit
+from pyswarm.worker.kernel.namespaces import visit
 
 CONNECT_SECONDS: Final = 5.0
 """The connect timeout. Connecting to a local address blocks only if the listener's backlog is full."""

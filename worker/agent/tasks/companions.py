@@ -12,7 +12,6 @@ from pyswarm.proto.model.reasons import Why, as_wait
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.state import HealthState
-from pyswarm.worker.agent.healthcheck.watch import NO_CHECKS, HealthWatch
 from pyswarm.worker.agent.tasks.companion_steps import (
     CompanionState,
     exit_description,
@@ -21,6 +20,7 @@ from pyswarm.worker.agent.tasks.companion_steps import (
 )
 from pyswarm.worker.agent.tasks.container import GRACE_AFTER_HOOK_SECONDS, TaskContainer
 from pyswarm.worker.agent.tasks.context import TaskContext
+from pyswarm.worker.agent.tasks.health_watch import NO_CHECKS, HealthWatch
 from pyswarm.worker.agent.tasks.members import TaskMember, members_of
 from pyswarm.worker.agent.tasks.record import TaskRecord
 from pyswarm.worker.agent.tasks.resources import Prepared, runtime_wait_reason, with_companion_in_errors

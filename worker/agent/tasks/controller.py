@@ -20,13 +20,13 @@ from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import RestartCondition, TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.checks import Checks
-from pyswarm.worker.agent.healthcheck.watch import HealthWatch
 from pyswarm.worker.agent.tasks.companion_steps import next_companion_step
 from pyswarm.worker.agent.tasks.companions import Companions
 from pyswarm.worker.agent.tasks.connection_draining import drain_connections
 from pyswarm.worker.agent.tasks.container import TaskContainer
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.file_updates import FileUpdater
+from pyswarm.worker.agent.tasks.health_watch import HealthWatch
 from pyswarm.worker.agent.tasks.host_ports import choose_host_ports
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.listening import ListenerWatch, until_listening

@@ -7,7 +7,7 @@ from pyswarm.proto.model.networks import BUILT_IN, HOST, PROXY_NETWORK_ID
 from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.states import PublishMode, TaskState
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
 
 DRAIN_SECONDS_MIN = 0.1
 """The minimum drain delay of a load-balanced task, so that its last short requests end before the stop signal."""

@@ -14,9 +14,9 @@ from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.spec import HOST_GATEWAY
 from pyswarm.worker.docker.network.addresses import AddressLookup, TaskAddresses
 from pyswarm.worker.docker.network.relay import IngressRelay, bind_port, open_connection
-from pyswarm.worker.network.container_links import NetworkRequest, Ports
+from pyswarm.worker.network.model.container_links import NetworkRequest, Ports
+from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
-from pyswarm.worker.network.updates import NetworkUpdate
 
 _LISTEN_PROBE_SECONDS = 0.25
 """Windows reports a refused connection only after retrying it for two seconds."""

@@ -2,7 +2,7 @@
 
 `describe.py` detects the node's address, MTU and kernel support. `guard.py` applies the rules in `guard_rules.py`,
 which let only peers send to the data path port. `wireguard.py` manages the WireGuard device, using `keys.py` and
-`wireguard_messages.py`. `prober.py` probes the paths to the peers (`peer_paths.py`): `rounds.py` schedules and
+`wireguard_messages.py`. `prober.py` probes the paths to the peers: `rounds.py` schedules and
 evaluates the probes, `probes.py` encodes them, `taps.py` sends them on packet sockets, and `findings.py` builds the
-problem messages. The tunnels themselves belong to `overlay` and `mesh`.
+problem messages. `tunnel.py` is the VXLAN device of which `overlay` and `mesh` each have one.
 """

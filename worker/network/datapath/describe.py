@@ -17,13 +17,12 @@ from pyswarm.common.node.addresses import route_source
 from pyswarm.proto.errors import FailedPrecondition, Internal, SwarmError
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.nft import run_once
+from pyswarm.worker.kernel.routes import foreign_networks, routes
+from pyswarm.worker.kernel.rtnetlink import LOOPBACK_INDEX, RtnetlinkSocket, Vxlan
 from pyswarm.worker.network.datapath import keys
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.nft import run_once
-from pyswarm.worker.network.kernel.routes import foreign_networks, routes
-from pyswarm.worker.network.rtnetlink import LOOPBACK_INDEX, RtnetlinkSocket, Vxlan
-from pyswarm.worker.network.tunnel_addressing import OVERLAY_VNI, tunnel_hardware_address
+from pyswarm.worker.network.model.tunnel_addressing import OVERLAY_VNI, tunnel_hardware_address
 
 log = get_logger(__name__)
 

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkTrouble
-from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.datapath.rounds import Target, Verdict
+from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
 
 _NAMES_MAX = 3
 

@@ -13,14 +13,14 @@ from functools import cached_property
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.kernel import dumps
+from pyswarm.worker.kernel.nft_monitor import MonitoredPacketFilter
+from pyswarm.worker.kernel.scripts import removal
 from pyswarm.worker.network.datapath import guard_rules
 from pyswarm.worker.network.datapath.guard_rules import TABLE, Address, Ports
-from pyswarm.worker.network.health import RepairFailures
-from pyswarm.worker.network.kernel import dumps
-from pyswarm.worker.network.kernel.nft_monitor import MonitoredPacketFilter
-from pyswarm.worker.network.kernel.scripts import removal
-from pyswarm.worker.network.periodic_repair import log_restored, repair_periodically
-from pyswarm.worker.network.views import Changes, Views
+from pyswarm.worker.network.model.views import Changes, Views
+from pyswarm.worker.network.repair.health import RepairFailures
+from pyswarm.worker.network.repair.periodic_repair import log_restored, repair_periodically
 
 RESYNC_SECONDS = 2.0
 """How often to check whether other programs have changed the host's rules."""

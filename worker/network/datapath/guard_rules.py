@@ -13,10 +13,10 @@ from itertools import islice
 
 from msgspec import Struct
 
+from pyswarm.worker.kernel import scripts
+from pyswarm.worker.kernel.scripts import Table
 from pyswarm.worker.network.host.plan import BRIDGE
-from pyswarm.worker.network.kernel import scripts
-from pyswarm.worker.network.kernel.scripts import Table
-from pyswarm.worker.network.tunnel_addressing import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VNI
+from pyswarm.worker.network.model.tunnel_addressing import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VNI
 
 TABLE = Table("inet", "pyswarm_guard")
 

@@ -19,16 +19,16 @@ from pyswarm.common.node.addresses import route_source
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.datapath import findings
 from pyswarm.worker.network.datapath.findings import Fault
-from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.datapath.probes import Probe
 from pyswarm.worker.network.datapath.reachability import Reachability
 from pyswarm.worker.network.datapath.rounds import Rounds, Verdict, affects_paths, paths_of, tunnels_of
 from pyswarm.worker.network.datapath.taps import Tap, tap
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.periodic_repair import repair_periodically
-from pyswarm.worker.network.views import Changes, Views
+from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
+from pyswarm.worker.network.model.views import Changes, Views
+from pyswarm.worker.network.repair.periodic_repair import repair_periodically
 
 log = get_logger(__name__)
 

@@ -11,7 +11,7 @@ from enum import IntEnum
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
-from pyswarm.worker.network.tunnel_addressing import tunnel_address, tunnel_hardware_address
+from pyswarm.worker.network.model.tunnel_addressing import tunnel_address, tunnel_hardware_address
 
 GROUP = IPv4Address("224.0.0.254")
 GROUP_OFFSET = 30

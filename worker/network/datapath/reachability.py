@@ -7,7 +7,7 @@ to the user and therefore waits much longer; this module only steers new connect
 from collections.abc import Container
 from dataclasses import dataclass
 
-from pyswarm.worker.network.datapath.peer_paths import PeerPath
+from pyswarm.worker.network.model.peer_paths import PeerPath
 
 MISSES_UNREACHABLE = 3
 """Consecutive unanswered probes after which new connections avoid a peer."""

@@ -16,10 +16,10 @@ from typing import NamedTuple
 from pyswarm.common.heartbeat_timing import grace_seconds, period_seconds
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
-from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel, tunnel_of
 from pyswarm.worker.network.datapath.probes import Kind
-from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
-from pyswarm.worker.network.views import Changes, Views
+from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel, tunnel_of
+from pyswarm.worker.network.model.tunnel_addressing import tunnel_overhead_bytes
+from pyswarm.worker.network.model.views import Changes, Views
 
 ROUND_SECONDS = 5.0
 """The pause after a round that was answered. It bounds how long a loss goes unnoticed."""

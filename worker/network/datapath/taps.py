@@ -10,10 +10,10 @@ from array import array
 from collections.abc import Iterator
 from contextlib import ExitStack
 
+from pyswarm.worker.kernel import ethtool
+from pyswarm.worker.kernel.rtnetlink import Link, RtnetlinkSocket
 from pyswarm.worker.network.datapath import probes
 from pyswarm.worker.network.datapath.probes import Probe
-from pyswarm.worker.network.kernel import ethtool
-from pyswarm.worker.network.rtnetlink import Link, RtnetlinkSocket
 
 _PACKET_LEVEL, _WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING = 263, 15, 23
 _ATTACH_FILTER, _FORCE_SEND_BUFFER, _FORCE_RECEIVE_BUFFER = 26, 32, 33

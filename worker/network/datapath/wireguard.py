@@ -14,14 +14,13 @@ from pathlib import Path
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.kernel import namespaces, netlink, rtnetlink
+from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, Route, RtnetlinkSocket
 from pyswarm.worker.network.datapath import keys
 from pyswarm.worker.network.datapath import wireguard_messages as messages
 from pyswarm.worker.network.datapath.wireguard_messages import WireGuardDevice, WireGuardPeer
-from pyswarm.worker.network.kernel import namespaces, netlink
-from pyswarm.worker.network.rtnetlink import NOT_FOUND, Link, Route, RtnetlinkSocket
-from pyswarm.worker.network.tunnel_addressing import tunnel_address
-from pyswarm.worker.network.views import Delta
+from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
+from pyswarm.worker.network.model.views import Delta
 
 DEVICE = "pswwg"
 

@@ -11,9 +11,9 @@ from ipaddress import IPv4Address, ip_address
 from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
-from pyswarm.worker.network.kernel.netlink import aligned, attribute, attributes, nested, text
-from pyswarm.worker.network.rtnetlink import wire
-from pyswarm.worker.network.tunnel_addressing import tunnel_address
+from pyswarm.worker.kernel.netlink import aligned, attribute, attributes, nested, text
+from pyswarm.worker.kernel.rtnetlink import wire
+from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
 
 CONTROLLER = 0x10
 """The generic netlink family that resolves the ids of the others."""

@@ -8,10 +8,10 @@ import errno
 import os
 from collections.abc import Collection
 
-from pyswarm.worker.network import tc_filters as tc
+from pyswarm.worker.kernel import tc_filters as tc
+from pyswarm.worker.kernel.rtnetlink import EXISTS, NOT_FOUND, Request, RtnetlinkSocket
+from pyswarm.worker.kernel.tc_filters import Instruction
 from pyswarm.worker.network.host.plan import HAIRPIN_PRIORITY
-from pyswarm.worker.network.rtnetlink import EXISTS, NOT_FOUND, Request, RtnetlinkSocket
-from pyswarm.worker.network.tc_filters import Instruction
 
 NAME = "pyswarm_firewall"
 

@@ -7,14 +7,14 @@ from typing import NamedTuple
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal
+from pyswarm.worker.kernel import dumps, scripts
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.firewall import fail_closed, rules
 from pyswarm.worker.network.firewall.ip_forwarding import ForwardingTracker
 from pyswarm.worker.network.firewall.rules import TABLE, Members, Policy
 from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, LOCAL_BRIDGE_GROUP, MESH, Family
 from pyswarm.worker.network.host.ports import BoundPort
-from pyswarm.worker.network.kernel import dumps, scripts
-from pyswarm.worker.network.kernel.nft import PacketFilter
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
 
 log = get_logger(__name__)
 

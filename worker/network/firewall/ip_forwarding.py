@@ -1,7 +1,7 @@
 """Track who enabled IP forwarding. If pyswarm did, the machine is not meant to be a router.
 
 The kernel does not record this, so the sysctls are observed before pyswarm changes them, and the result is kept
-in a file under /run for the next worker. Enabling them is the job of `host/sysctls.py`.
+in a file under /run for the next worker. Enabling them is the job of `kernel/sysctls.py`.
 """
 
 from collections.abc import Callable, Collection

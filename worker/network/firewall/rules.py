@@ -8,7 +8,10 @@ from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network, collapse_addresses, ip_interface
 from typing import NamedTuple
 
+from pyswarm.worker.kernel.rtnetlink import Address, Link
+from pyswarm.worker.kernel.scripts import Table, elements, table_definition
 from pyswarm.worker.network.host.ipam import SUBNET6, gateway_of
+from pyswarm.worker.network.host.path_addresses import path_address
 from pyswarm.worker.network.host.plan import (
     BRIDGE,
     FAMILIES,
@@ -20,9 +23,6 @@ from pyswarm.worker.network.host.plan import (
     Family,
 )
 from pyswarm.worker.network.host.ports import BoundPort
-from pyswarm.worker.network.kernel.scripts import Table, elements, table_definition
-from pyswarm.worker.network.mesh.path_addresses import path_address
-from pyswarm.worker.network.rtnetlink import Address, Link
 
 TABLE = Table("inet", "pyswarm_firewall")
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
-from pyswarm.worker.network.kernel import netfilter, netlink, nftnetlink
+from pyswarm.worker.kernel import netfilter, netlink, nftnetlink
 
 log = get_logger(__name__)
 

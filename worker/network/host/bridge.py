@@ -6,18 +6,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyswarm.common.log import get_logger
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.container_ends import ContainerEnd
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.routes import Route, routes
+from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, RtnetlinkSocket
 from pyswarm.worker.network.host import nat64
 from pyswarm.worker.network.host.ipam import SUBNETS, choose_subnet, gateway_of
 from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.host.links import Links, container_link_state, create_empty_namespace
 from pyswarm.worker.network.host.plan import BRIDGE, host_link
-from pyswarm.worker.network.host.veth_repair import VethRepair
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.routes import Route, routes
-from pyswarm.worker.network.periodic_repair import log_restored
-from pyswarm.worker.network.rtnetlink import NOT_FOUND, Link, RtnetlinkSocket
+from pyswarm.worker.network.repair.container_ends import ContainerEnd
+from pyswarm.worker.network.repair.periodic_repair import log_restored
+from pyswarm.worker.network.repair.veth_repair import VethRepair
 
 log = get_logger(__name__)
 

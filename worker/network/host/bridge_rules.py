@@ -13,14 +13,14 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.values.resolv_conf import loopback_resolver
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.model.networks import NetworkTrouble
+from pyswarm.worker.kernel import dumps, scripts
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.scripts import Table
 from pyswarm.worker.network.host import isolation, listeners, nat64, plan, ports
 from pyswarm.worker.network.host.forwarding import OtherFirewalls
 from pyswarm.worker.network.host.isolation import IsolatedContainer
 from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, HOST_PORTS, IPV4, IPV6, Family
 from pyswarm.worker.network.host.ports import OpenPorts, Port, PortTargets
-from pyswarm.worker.network.kernel import dumps, scripts
-from pyswarm.worker.network.kernel.nft import PacketFilter
-from pyswarm.worker.network.kernel.scripts import Table
 
 log = get_logger(__name__)
 

@@ -17,9 +17,9 @@ import subprocess
 from collections.abc import Collection, Iterable, Sequence
 
 from pyswarm.common.log import get_logger
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.scripts import Table
 from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, IPV6, LOCAL_BRIDGE_GROUP, MESH, Family
-from pyswarm.worker.network.kernel.nft import PacketFilter
-from pyswarm.worker.network.kernel.scripts import Table
 
 log = get_logger(__name__)
 

@@ -14,10 +14,10 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple
 
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.worker.kernel import nftnetlink
+from pyswarm.worker.kernel.scripts import Table, elements
 from pyswarm.worker.network.host.ipam import address6_of
 from pyswarm.worker.network.host.plan import BRIDGE, HOST_LINK_PREFIX, hardware_address_of
-from pyswarm.worker.network.kernel import nftnetlink
-from pyswarm.worker.network.kernel.scripts import Table, elements
 
 _NAME = "pyswarm_fence"
 

@@ -11,15 +11,9 @@ from pathlib import Path
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.host import sysctls
-from pyswarm.worker.network.host.ipam import GATEWAY6, SUBNET6, address6_of
-from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
-from pyswarm.worker.network.host.plan import BRIDGE, hardware_address_of
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.routes import default_route_links
-from pyswarm.worker.network.link_state import ETHERNET_MTU, LinkState, prefix_route, restore_link, setup_requests
-from pyswarm.worker.network.rtnetlink import (
+from pyswarm.worker.kernel import namespaces, rtnetlink, sysctls
+from pyswarm.worker.kernel.routes import default_route_links
+from pyswarm.worker.kernel.rtnetlink import (
     EXISTS,
     LOCAL_TABLE,
     LOOPBACK_INDEX,
@@ -30,6 +24,10 @@ from pyswarm.worker.network.rtnetlink import (
     Route,
     RtnetlinkSocket,
 )
+from pyswarm.worker.network.host.ipam import GATEWAY6, SUBNET6, address6_of
+from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
+from pyswarm.worker.network.host.plan import BRIDGE, hardware_address_of
+from pyswarm.worker.network.repair.link_state import ETHERNET_MTU, LinkState, prefix_route, restore_link, setup_requests
 
 log = get_logger(__name__)
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
-from pyswarm.worker.network.kernel import dumps
-from pyswarm.worker.network.socket_tables import parse_endpoint
+from pyswarm.worker.kernel import dumps
+from pyswarm.worker.kernel.socket_tables import parse_endpoint
 
 _TABLES = Path("/proc/thread-self/net")
 _LISTENING_STATES = {"tcp": "0A", "udp": "07"}

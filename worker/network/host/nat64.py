@@ -15,14 +15,12 @@ from collections.abc import Iterable
 from functools import cache
 
 from pyswarm.common.log import get_logger
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network import tc_filters as tc
-from pyswarm.worker.network.host import sysctls
+from pyswarm.worker.kernel import namespaces, rtnetlink, sysctls
+from pyswarm.worker.kernel import tc_filters as tc
+from pyswarm.worker.kernel.rtnetlink import EXISTS, Neighbour, Request, Route, RtnetlinkSocket
+from pyswarm.worker.kernel.tc_filters import Instruction
 from pyswarm.worker.network.host.ipam import CLIENTS, CLIENTS6, SUBNET6, address6_of
 from pyswarm.worker.network.host.plan import BRIDGE, hardware_address_of
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.rtnetlink import EXISTS, Neighbour, Request, Route, RtnetlinkSocket
-from pyswarm.worker.network.tc_filters import Instruction
 
 log = get_logger(__name__)
 

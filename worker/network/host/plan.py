@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network, collapse_addresses
 from typing import NamedTuple
 
+from pyswarm.worker.kernel.scripts import Table
 from pyswarm.worker.network.host.ipam import CLIENTS6, SUBNET6, gateway_of
-from pyswarm.worker.network.kernel.scripts import Table
 
 TABLE = "pyswarm"
 BRIDGE = "pyswarm0"

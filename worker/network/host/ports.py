@@ -13,12 +13,12 @@ from typing import NamedTuple
 from pyswarm.common.values.ports import is_loopback_ipv4
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import split_bound_protocol
-from pyswarm.worker.network.container_links import Ports
+from pyswarm.worker.kernel.conntrack_entry import ConntrackEntry
+from pyswarm.worker.kernel.scripts import Table, elements
 from pyswarm.worker.network.host.ipam import SUBNET6, address6_of
+from pyswarm.worker.network.host.path_addresses import ends_of
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4, TABLE, Family
-from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
-from pyswarm.worker.network.kernel.scripts import Table, elements
-from pyswarm.worker.network.mesh.path_addresses import ends_of
+from pyswarm.worker.network.model.container_links import Ports
 
 PROTOCOLS = ("tcp", "udp", "sctp")
 

@@ -9,11 +9,11 @@ from collections.abc import Callable, Collection, Iterable
 from functools import cache
 from ipaddress import IPv4Network
 
+from pyswarm.worker.kernel.conntrack import Conntrack
+from pyswarm.worker.kernel.conntrack_entry import ConntrackEntry
 from pyswarm.worker.network.host import listeners
 from pyswarm.worker.network.host.plan import IPV4, Family
 from pyswarm.worker.network.host.ports import OpenPorts, Port, PortTargets, Target, is_stale
-from pyswarm.worker.network.kernel.conntrack import Conntrack
-from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
 
 ANY = 0
 """A wildcard port number: matches all ports of its family and protocol."""

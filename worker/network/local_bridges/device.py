@@ -4,15 +4,13 @@ from contextlib import closing
 from pathlib import Path
 
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.host import sysctls
+from pyswarm.worker.kernel import namespaces, rtnetlink, sysctls
+from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Neighbour, RetiredLinks, RtnetlinkSocket
 from pyswarm.worker.network.host.links import await_carrier, await_ipv6_address, restore_local_routes
 from pyswarm.worker.network.host.plan import LOCAL_BRIDGE_GROUP
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.link_state import restore_link
 from pyswarm.worker.network.local_bridges import layout
 from pyswarm.worker.network.local_bridges.layout import DNS_HARDWARE_ADDRESS, PORT_GROUP, LocalNetwork
-from pyswarm.worker.network.rtnetlink import NOT_FOUND, Neighbour, RetiredLinks, RtnetlinkSocket
+from pyswarm.worker.network.repair.link_state import restore_link
 
 
 class BridgeDevice:

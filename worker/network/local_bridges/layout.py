@@ -11,12 +11,12 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.worker.network.container_links import dns_route_metric
+from pyswarm.worker.kernel.rtnetlink import LOCAL_TABLE, Neighbour, Route
 from pyswarm.worker.network.host.ipam import GATEWAY6
 from pyswarm.worker.network.host.plan import IPV4, IPV6, hardware_address_of
-from pyswarm.worker.network.link_state import ETHERNET_MTU, LinkState, prefix_route
+from pyswarm.worker.network.model.container_links import dns_route_metric
 from pyswarm.worker.network.overlay.layout import BRIDGE_PORT_PREFIX
-from pyswarm.worker.network.rtnetlink import LOCAL_TABLE, Neighbour, Route
+from pyswarm.worker.network.repair.link_state import ETHERNET_MTU, LinkState, prefix_route
 from pyswarm.worker.network.standalone.sandbox import BridgeOptions, Sandbox, SandboxAttachment, default_route_of
 
 PORT_GROUP: Final = 0x70737702

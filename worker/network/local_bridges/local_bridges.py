@@ -10,18 +10,18 @@ from pathlib import Path
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal, SwarmError
+from pyswarm.worker.kernel import dumps, scripts
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.rtnetlink import RetiredLinks, RtnetlinkSocket
 from pyswarm.worker.network.firewall.firewall import Firewall
 from pyswarm.worker.network.host.forwarding import LocalBridgeFirewalls
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4, LOCAL_BRIDGE_GROUP
-from pyswarm.worker.network.kernel import dumps, scripts
-from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.local_bridges import layout, migration, rules
 from pyswarm.worker.network.local_bridges.device import BridgeDevice
 from pyswarm.worker.network.local_bridges.layout import PORT_GROUP, BridgePort, LocalNetwork
 from pyswarm.worker.network.local_bridges.rules import TABLE, Element
 from pyswarm.worker.network.local_bridges.veths import BridgeVeths
-from pyswarm.worker.network.periodic_repair import log_restored, run_all
-from pyswarm.worker.network.rtnetlink import RetiredLinks, RtnetlinkSocket
+from pyswarm.worker.network.repair.periodic_repair import log_restored, run_all
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 log = get_logger(__name__)

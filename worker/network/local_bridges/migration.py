@@ -10,12 +10,11 @@ from collections.abc import Collection
 from pathlib import Path
 
 from pyswarm.common.log import get_logger
-from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, RetiredLinks, Route, RtnetlinkSocket
 from pyswarm.worker.network.host.plan import LEGACY_GATEWAYS_LINK
-from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.local_bridges.layout import BridgePort
 from pyswarm.worker.network.overlay.layout import veth_name
-from pyswarm.worker.network.rtnetlink import NOT_FOUND, RetiredLinks, Route, RtnetlinkSocket
 
 log = get_logger(__name__)
 

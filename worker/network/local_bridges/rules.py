@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
+from pyswarm.worker.kernel.scripts import Table, elements, table_definition
 from pyswarm.worker.network.host.plan import BRIDGE, HAIRPIN_PRIORITY, LOCAL_BRIDGE_GROUP, LOCAL_BRIDGES_TABLE, MESH
-from pyswarm.worker.network.kernel.scripts import Table, elements, table_definition
 from pyswarm.worker.network.local_bridges.layout import PORT_GROUP, LocalNetwork
 
 TABLE = LOCAL_BRIDGES_TABLE

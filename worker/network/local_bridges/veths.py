@@ -4,18 +4,16 @@ from collections.abc import Iterable, Mapping
 from contextlib import closing
 
 from pyswarm.proto.errors import AlreadyExists
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.container_ends import ContainerEnd
-from pyswarm.worker.network.host import sysctls
+from pyswarm.worker.kernel import namespaces, rtnetlink, sysctls
+from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, Request, RetiredLinks, RtnetlinkSocket
 from pyswarm.worker.network.host.links import await_carrier, await_ipv6_address
-from pyswarm.worker.network.host.veth_repair import VethRepair
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.link_state import setup_requests
 from pyswarm.worker.network.local_bridges import layout
 from pyswarm.worker.network.local_bridges.device import BridgeDevice
 from pyswarm.worker.network.local_bridges.layout import PORT_GROUP, BridgePort
-from pyswarm.worker.network.periodic_repair import log_restored
-from pyswarm.worker.network.rtnetlink import NOT_FOUND, Link, Request, RetiredLinks, RtnetlinkSocket
+from pyswarm.worker.network.repair.container_ends import ContainerEnd
+from pyswarm.worker.network.repair.link_state import setup_requests
+from pyswarm.worker.network.repair.periodic_repair import log_restored
+from pyswarm.worker.network.repair.veth_repair import VethRepair
 from pyswarm.worker.network.standalone.link_options import apply_link_options
 
 

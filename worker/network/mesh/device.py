@@ -10,17 +10,16 @@ from ipaddress import IPv4Network
 from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.host import sysctls
+from pyswarm.worker.kernel import rtnetlink, sysctls
+from pyswarm.worker.kernel.rtnetlink import EXISTS, NOT_FOUND, Route, RtnetlinkSocket, Rule
+from pyswarm.worker.network.datapath.tunnel import Tunnel, TunnelEnd, tunnel_address6
 from pyswarm.worker.network.host.ipam import SUBNET6
+from pyswarm.worker.network.host.path_addresses import entry_prefix_length, path_address
 from pyswarm.worker.network.host.plan import IPV4, IPV6, MESH, Family
-from pyswarm.worker.network.link_state import LinkState, describe_route, find_repairs
-from pyswarm.worker.network.mesh.path_addresses import entry_prefix_length, path_address
 from pyswarm.worker.network.mesh.rules import own_address
-from pyswarm.worker.network.rtnetlink import EXISTS, NOT_FOUND, Route, RtnetlinkSocket, Rule
-from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd, tunnel_address6
-from pyswarm.worker.network.tunnel_addressing import MESH_VNI, tunnel_address, tunnel_hardware_address
-from pyswarm.worker.network.views import Delta
+from pyswarm.worker.network.model.tunnel_addressing import MESH_VNI, tunnel_address, tunnel_hardware_address
+from pyswarm.worker.network.model.views import Delta
+from pyswarm.worker.network.repair.link_state import LinkState, describe_route, find_repairs
 
 ROUTING_TABLE = 0x707377
 """The bytes spell "psw"."""

@@ -8,14 +8,14 @@ The connection gets the mesh's bit in its connection mark, so it keeps working a
 from collections.abc import Collection, Container
 from functools import partial
 
+from pyswarm.worker.kernel import dumps, scripts
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.scripts import Table, elements
 from pyswarm.worker.network.host import forwarding
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
-from pyswarm.worker.network.kernel import dumps, scripts
-from pyswarm.worker.network.kernel.nft import PacketFilter
-from pyswarm.worker.network.kernel.scripts import Table, elements
 from pyswarm.worker.network.mesh.engine_ports import EnginePort
 from pyswarm.worker.network.mesh.rules import ENGINE_TABLE
-from pyswarm.worker.network.periodic_repair import log_restored
+from pyswarm.worker.network.repair.periodic_repair import log_restored
 
 
 class EngineForwarding:

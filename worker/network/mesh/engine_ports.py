@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from pyswarm.common.values.network_address import is_remote_host_address
 from pyswarm.proto.model.network_views import Share
-from pyswarm.worker.network.views import Changes
+from pyswarm.worker.network.model.views import Changes
 
 
 class EnginePort(NamedTuple):

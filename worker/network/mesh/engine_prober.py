@@ -13,10 +13,10 @@ from dataclasses import dataclass
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.model.networks import NetworkTrouble
-from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.datapath.reachability import Reachability
 from pyswarm.worker.network.datapath.rounds import ATTEMPT_SECONDS, ROUND_SECONDS
 from pyswarm.worker.network.mesh.engine_ports import EnginePort
+from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
 
 log = get_logger(__name__)
 

@@ -7,12 +7,12 @@ what is stale; this module chooses which entries to query.
 from collections.abc import Callable, Collection, Iterable
 from functools import cache, partial
 
+from pyswarm.worker.kernel.conntrack_entry import ConntrackEntry
 from pyswarm.worker.network.host import listeners
+from pyswarm.worker.network.host.path_addresses import ends_of
 from pyswarm.worker.network.host.plan import FAMILIES, Family
 from pyswarm.worker.network.host.ports import PROTOCOLS, Port
 from pyswarm.worker.network.host.stale_flows import ANY, TrackedFlows
-from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
-from pyswarm.worker.network.mesh.path_addresses import ends_of
 from pyswarm.worker.network.mesh.state import MeshState
 
 

@@ -11,24 +11,24 @@ from ipaddress import IPv4Network
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
-from pyswarm.worker.network.host import listeners, sysctls
+from pyswarm.worker.kernel import dumps, scripts, sysctls
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.network.datapath.tunnel import TunnelEnd
+from pyswarm.worker.network.host import listeners
 from pyswarm.worker.network.host.forwarding import OtherFirewalls
+from pyswarm.worker.network.host.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.host.plan import IPV6, MESH
 from pyswarm.worker.network.host.ports import OpenPorts, Port
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
-from pyswarm.worker.network.kernel import dumps, scripts
-from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.mesh import rules
 from pyswarm.worker.network.mesh.device import DeviceConfig, MeshDevice
 from pyswarm.worker.network.mesh.engine_forwarding import EngineForwarding
 from pyswarm.worker.network.mesh.engine_ports import has_engine_shares
 from pyswarm.worker.network.mesh.forwarded_flows import ForwardedFlows
-from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.mesh.rules import EGRESS, LocalNode
 from pyswarm.worker.network.mesh.state import MeshState
-from pyswarm.worker.network.periodic_repair import log_restored
-from pyswarm.worker.network.tunnel import TunnelEnd
-from pyswarm.worker.network.views import Changes, Delta, Views
+from pyswarm.worker.network.model.views import Changes, Delta, Views
+from pyswarm.worker.network.repair.periodic_repair import log_restored
 
 log = get_logger(__name__)
 

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from pyswarm.proto.model.networks import NetworkTrouble
+from pyswarm.worker.kernel import dumps, scripts
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.host.plan import MESH
 from pyswarm.worker.network.host.ports import Port
-from pyswarm.worker.network.kernel import dumps, scripts
 from pyswarm.worker.network.mesh.rules import TABLES
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
-from pyswarm.worker.network.views import Changes, Views
+from pyswarm.worker.network.model.views import Changes, Views
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.mesh.mesh import Mesh

@@ -1,13 +1,15 @@
 """The mesh's nftables rules apart from load balancing (pure): the static chains, and the map of peers.
 
-An entry node DNATs a connection to a path address (path_addresses.py) and routes it into the device. The other node
-sends it to a task by the rules for its own ports, and marks the replies, which a routing rule sends back into the
+An entry node DNATs a connection to a path address (../host/path_addresses.py) and routes it into the device. The other
+node sends it to a task by the rules for its own ports, and marks the replies, which a routing rule sends back into the
 device. As a frame leaves, its path address determines which peer gets it.
 """
 
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
+from pyswarm.worker.kernel.scripts import Table, elements
+from pyswarm.worker.network.host.path_addresses import mask_of_node, path_address
 from pyswarm.worker.network.host.plan import (
     BRIDGE,
     FAMILIES,
@@ -17,9 +19,7 @@ from pyswarm.worker.network.host.plan import (
     MESH,
     Family,
 )
-from pyswarm.worker.network.kernel.scripts import Table, elements
-from pyswarm.worker.network.mesh.path_addresses import mask_of_node, path_address
-from pyswarm.worker.network.tunnel_addressing import tunnel_hardware_address
+from pyswarm.worker.network.model.tunnel_addressing import tunnel_hardware_address
 
 _NAME = "pyswarm_mesh"
 

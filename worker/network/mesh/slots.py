@@ -13,10 +13,10 @@ Ports on a loopback address have the same three with the prefix `loopback_`, and
 from collections import Counter
 from collections.abc import Collection, Iterator
 
+from pyswarm.worker.kernel.scripts import Table, elements
+from pyswarm.worker.network.host.path_addresses import path_address
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4, Family
 from pyswarm.worker.network.host.ports import Port
-from pyswarm.worker.network.kernel.scripts import Table, elements
-from pyswarm.worker.network.mesh.path_addresses import path_address
 from pyswarm.worker.network.mesh.rules import table_of
 
 _LOOPBACK = "loopback_"

@@ -12,13 +12,13 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer, Share
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.worker.network.host.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4
 from pyswarm.worker.network.host.ports import Port, is_valid_protocol
 from pyswarm.worker.network.mesh.engine_ports import EnginePort, engine_port_of
-from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.mesh.slots import Slots
-from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
-from pyswarm.worker.network.views import Delta
+from pyswarm.worker.network.model.tunnel_addressing import tunnel_overhead_bytes
+from pyswarm.worker.network.model.views import Delta
 
 _DEFAULT_MTU = 1500
 _NAMED_PORTS_MAX = 8

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import TypeGuard
 
 from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkSettings
+from pyswarm.worker.network.model.views import Delta, View, ViewChange, Views
 from pyswarm.worker.network.overlay.elements import (
     BACKENDS,
     ENCRYPTED,
@@ -23,7 +24,6 @@ from pyswarm.worker.network.overlay.elements import (
     Elements,
 )
 from pyswarm.worker.network.overlay.layout import subnets_of, with_ipv6
-from pyswarm.worker.network.views import Delta, View, ViewChange, Views
 
 _SLOT_BITS = 16
 _DRAWS = 10

@@ -5,7 +5,7 @@ from typing import Final
 
 from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
+from pyswarm.worker.network.model.tunnel_addressing import tunnel_overhead_bytes
 
 PLAIN_TUNNEL: Final = "pswplain"
 ENCRYPTED_TUNNEL: Final = "pswcrypt"

@@ -11,12 +11,8 @@ from pathlib import Path
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.host.sysctls import CONNTRACK_SYSCTLS, set_sysctls
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.link_state import LinkState, restore_link
-from pyswarm.worker.network.overlay.layout import SINK_LINK, host_length, with_ipv6
-from pyswarm.worker.network.rtnetlink import (
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.rtnetlink import (
     EXISTS,
     LOCAL_TABLE,
     LOOPBACK_INDEX,
@@ -27,6 +23,9 @@ from pyswarm.worker.network.rtnetlink import (
     RtnetlinkSocket,
     Rule,
 )
+from pyswarm.worker.kernel.sysctls import CONNTRACK_SYSCTLS, set_sysctls
+from pyswarm.worker.network.overlay.layout import SINK_LINK, host_length, with_ipv6
+from pyswarm.worker.network.repair.link_state import LinkState, restore_link
 
 log = get_logger(__name__)
 

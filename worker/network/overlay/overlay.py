@@ -19,17 +19,17 @@ from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.conntrack import Conntrack
 from pyswarm.worker.network.datapath.wireguard import WireGuard
-from pyswarm.worker.network.health import RepairFailures
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.conntrack import Conntrack
+from pyswarm.worker.network.model.views import Changes, ViewChange, Views
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.remote_path import EncryptionDevice
 from pyswarm.worker.network.overlay.router import Router
 from pyswarm.worker.network.overlay.rules import BALANCED_OTHER, BALANCED_TCP
 from pyswarm.worker.network.overlay.veths import OverlayVeth
-from pyswarm.worker.network.periodic_repair import repair_periodically
-from pyswarm.worker.network.views import Changes, ViewChange, Views
+from pyswarm.worker.network.repair.health import RepairFailures
+from pyswarm.worker.network.repair.periodic_repair import repair_periodically
 
 T = TypeVar("T")
 

@@ -12,14 +12,19 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer
 from pyswarm.proto.model.networks import DataPath
-from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.kernel import rtnetlink
+from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Route, RtnetlinkSocket
+from pyswarm.worker.network.datapath.tunnel import Tunnel, TunnelEnd, tunnel_address6
+from pyswarm.worker.network.model.tunnel_addressing import (
+    ENCRYPTED_VNI,
+    OVERLAY_VNI,
+    tunnel_address,
+    tunnel_overhead_bytes,
+)
+from pyswarm.worker.network.model.views import Changes, Delta, Views
 from pyswarm.worker.network.overlay import layout
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 from pyswarm.worker.network.overlay.remotes import Hop, Remotes
-from pyswarm.worker.network.rtnetlink import NOT_FOUND, Route, RtnetlinkSocket
-from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd, tunnel_address6
-from pyswarm.worker.network.tunnel_addressing import ENCRYPTED_VNI, OVERLAY_VNI, tunnel_address, tunnel_overhead_bytes
-from pyswarm.worker.network.views import Changes, Delta, Views
 
 
 class EncryptionDevice(Protocol):

@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import NetworkSettings, Peer
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.model.views import Changes, Delta, Views
 from pyswarm.worker.network.overlay.elements import family_of
 from pyswarm.worker.network.overlay.layout import DEFAULT_MTU, IPV6_MTU_MIN, tunnel_mtu, with_ipv6
-from pyswarm.worker.network.views import Changes, Delta, Views
 
 
 class Hop(NamedTuple):

@@ -12,18 +12,17 @@ from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.link_state import describe_route
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.rtnetlink import KERNEL_PROTOCOL, NOT_FOUND, Route, RtnetlinkSocket, Watch
+from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.overlay.elements import TABLE
 from pyswarm.worker.network.overlay.layout import ENCRYPTION_DEVICE
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 from pyswarm.worker.network.overlay.remote_path import EncryptionDevice, remote_paths
 from pyswarm.worker.network.overlay.tables import Tables
 from pyswarm.worker.network.overlay.veths import OverlayVeth, OverlayVeths
-from pyswarm.worker.network.periodic_repair import log_restored
-from pyswarm.worker.network.rtnetlink import KERNEL_PROTOCOL, NOT_FOUND, Route, RtnetlinkSocket, Watch
-from pyswarm.worker.network.views import Changes, Views
+from pyswarm.worker.network.repair.link_state import describe_route
+from pyswarm.worker.network.repair.periodic_repair import log_restored
 
 log = get_logger(__name__)
 

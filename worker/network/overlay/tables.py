@@ -8,15 +8,14 @@ from hashlib import sha256
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.kernel import dumps
-from pyswarm.worker.network.kernel.nft import PacketFilter
-from pyswarm.worker.network.kernel.scripts import Table
+from pyswarm.worker.kernel import dumps, rtnetlink
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.scripts import Table
+from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.overlay import elements, rules
 from pyswarm.worker.network.overlay.balancing import Balancing
 from pyswarm.worker.network.overlay.elements import TABLE, Elements, Listing
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
-from pyswarm.worker.network.views import Changes, Views
 
 log = get_logger(__name__)
 

@@ -9,12 +9,12 @@ container. No other loopback address is reachable that way, because the overlay 
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.container_links import dns_route_metric
+from pyswarm.worker.kernel import rtnetlink
+from pyswarm.worker.kernel.rtnetlink import LOCAL_TABLE, Neighbour, Request, Route
 from pyswarm.worker.network.host.plan import hardware_address_of
-from pyswarm.worker.network.link_state import LinkState, setup_requests
+from pyswarm.worker.network.model.container_links import dns_route_metric
 from pyswarm.worker.network.overlay.layout import host_length, subnets_of, with_ipv6
-from pyswarm.worker.network.rtnetlink import LOCAL_TABLE, Neighbour, Request, Route
+from pyswarm.worker.network.repair.link_state import LinkState, setup_requests
 
 _GATEWAY6 = "fe80::1"
 

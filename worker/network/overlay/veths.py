@@ -16,14 +16,13 @@ from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.container_ends import ContainerEnd, ContainerEnds
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.rtnetlink import ALIAS_BYTES, NOT_FOUND, Link, Route, RtnetlinkSocket
 from pyswarm.worker.network.host.plan import hardware_address_of
-from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.overlay import veth_ends
 from pyswarm.worker.network.overlay.layout import BRIDGE_PORT_PREFIX, VETH_PREFIX, link_mtu, veth_name
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
-from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, NOT_FOUND, Link, Route, RtnetlinkSocket
+from pyswarm.worker.network.repair.container_ends import ContainerEnd, ContainerEnds
 
 log = get_logger(__name__)
 

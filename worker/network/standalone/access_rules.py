@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.model.standalone import PortBinding
+from pyswarm.worker.kernel.scripts import Table, elements
 from pyswarm.worker.network.host.plan import ACCESS_TABLE_NAME, FAMILIES, IPV4, IPV6, Family
 from pyswarm.worker.network.host.ports import BoundPort, Port, PortTargets, Target
-from pyswarm.worker.network.kernel.scripts import Table, elements
 from pyswarm.worker.network.standalone.sandbox import Sandbox, port_target_of
 
 ANYWHERE = ("0.0.0.0", "::")

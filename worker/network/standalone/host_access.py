@@ -5,12 +5,12 @@ from functools import cache, partial
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal
+from pyswarm.worker.kernel import dumps, scripts
+from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.network.firewall.firewall import Firewall
 from pyswarm.worker.network.host import listeners
 from pyswarm.worker.network.host.plan import ACCESS_TABLES, FAMILIES
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
-from pyswarm.worker.network.kernel import dumps, scripts
-from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.standalone import access_rules as rules
 from pyswarm.worker.network.standalone.access_rules import ContainerAccess
 from pyswarm.worker.network.standalone.sandbox import Sandbox

@@ -3,9 +3,8 @@
 from pathlib import Path
 
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.rtnetlink import EXISTS, RtnetlinkSocket
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.rtnetlink import EXISTS, RtnetlinkSocket
 from pyswarm.worker.network.standalone.sandbox import LinkOptions
 
 

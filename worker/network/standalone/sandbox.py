@@ -10,12 +10,12 @@ from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.model.network_views import Endpoint, NetworkSettings, NetworkViewUpdate, Share
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.standalone import PortBinding
-from pyswarm.worker.network.container_links import free_link
 from pyswarm.worker.network.host.ipam import address6_of
 from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.host.plan import IPV4, Family
-from pyswarm.worker.network.updates import NetworkUpdate
-from pyswarm.worker.network.views import Views
+from pyswarm.worker.network.model.container_links import free_link
+from pyswarm.worker.network.model.updates import NetworkUpdate
+from pyswarm.worker.network.model.views import Views
 
 
 class BridgeOptions(Struct, frozen=True, omit_defaults=True):

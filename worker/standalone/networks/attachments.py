@@ -13,8 +13,8 @@ from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import BRIDGE, MTU_OPTION
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.standalone import AttachedNetwork, StandaloneEndpoint, StandaloneSpec
-from pyswarm.worker.network.container_links import free_link
 from pyswarm.worker.network.host.joining import AttachOptions
+from pyswarm.worker.network.model.container_links import free_link
 from pyswarm.worker.network.standalone.sandbox import (
     BridgeOptions,
     LinkOptions,

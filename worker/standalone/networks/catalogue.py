@@ -24,9 +24,9 @@ from pyswarm.common.values.subnets import AnySubnet, parse_subnet
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
 from pyswarm.proto.model.networks import BRIDGE, HOST, NONE, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import Network
+from pyswarm.worker.kernel.routes import routes
 from pyswarm.worker.network.host import ipam
 from pyswarm.worker.network.host.plan import BRIDGE as BRIDGE_LINK
-from pyswarm.worker.network.kernel.routes import routes
 from pyswarm.worker.standalone.networks.driver_options import NAME_OPTION, check_network_options, ignored_options
 from pyswarm.worker.standalone.networks.subnets import allocate_subnets
 

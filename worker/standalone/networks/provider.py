@@ -14,7 +14,7 @@ from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network.periodic_repair import repair_periodically
+from pyswarm.worker.network.repair.periodic_repair import repair_periodically
 from pyswarm.worker.standalone.networks.cluster import ClusterNetworks
 
 if TYPE_CHECKING:

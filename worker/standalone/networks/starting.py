@@ -16,7 +16,7 @@ from pyswarm.proto.model.network_views import Endpoint
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.model.standalone import PortBinding, StandaloneSpec
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 from pyswarm.worker.standalone.networks import ports
 from pyswarm.worker.standalone.networks.addresses import address6_on, address_on, reserved_addresses
@@ -119,8 +119,8 @@ class PortAllocator:
         """Return the sandbox of a starting container, with its ports. Raises like `PortChooser.choose`."""
         if not (requested := ports.requested_ports(spec, exposed)):
             return sandbox
+        from pyswarm.worker.kernel.sysctls import has_ipv6 as host_has_ipv6
         from pyswarm.worker.network.host.listeners import bind_error  # imported lazily, like `Networks`
-        from pyswarm.worker.network.host.sysctls import has_ipv6 as host_has_ipv6
 
         chooser = ports.PortChooser(_used_ports(network), bind_error, next_free=self._next_free)
         default_address = endpoints[0].network.spec.options.get(BINDING_OPTION, "") if endpoints else ""

@@ -27,9 +27,9 @@ from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import networks_pb2
-from pyswarm.worker.network.subnet_overlap import SubnetOverlaps
-from pyswarm.worker.network.updates import NetworkUpdate, NetworkViewUpdate
-from pyswarm.worker.network.views import Views
+from pyswarm.worker.network.model.subnet_overlap import SubnetOverlaps
+from pyswarm.worker.network.model.updates import NetworkUpdate, NetworkViewUpdate
+from pyswarm.worker.network.model.views import Views
 
 SHOP = Rights(UserRole.OPERATOR, Scope(("shop",)))
 WEB = in_stack("shop_web")

@@ -30,7 +30,7 @@ from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec, ContainerSpec
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
-from pyswarm.worker.network.views import Views, apply_updates
+from pyswarm.worker.network.model.views import Views, apply_updates
 
 NODES = [a_peer_node(number) for number in (1, 2, 3)]
 WEB = a_service_on("web", "net", aliases=("www",), virtual="10.0.255.254", labels={STACK_LABEL: "shop"})

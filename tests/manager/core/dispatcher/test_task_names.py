@@ -31,9 +31,10 @@ from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.v1 import networks_pb2
-from pyswarm.worker.dns import answers, entries, records, wire
+from pyswarm.worker.dns import answers, records, wire
 from pyswarm.worker.dns.zone import Zone
-from pyswarm.worker.network.views import Views, apply_updates
+from pyswarm.worker.network.dns import entries
+from pyswarm.worker.network.model.views import Views, apply_updates
 
 DOMAIN = "db.shop.svc.cluster.local"
 CLIENT = a_service_on("client", "net")

@@ -14,7 +14,7 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.tasks import connection_draining, network_request
 from pyswarm.worker.agent.tasks.network_request import accepts_connections
-from pyswarm.worker.network.socket_tables import has_connection
+from pyswarm.worker.kernel.socket_tables import has_connection
 
 ADDRESS = socket.inet_ntoa((127 << 24 | os.getpid()).to_bytes(4))
 

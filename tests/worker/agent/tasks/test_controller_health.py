@@ -14,7 +14,7 @@ from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.healthcheck import probes
-from pyswarm.worker.agent.healthcheck.watch import HealthWatch
+from pyswarm.worker.agent.tasks.health_watch import HealthWatch
 from pyswarm.worker.agent.tasks.network_request import accepts_connections
 from pyswarm.worker.runtime.port import ExecResult
 

@@ -15,8 +15,8 @@ from pyswarm.proto.model.objects import Listeners, PortWait
 from pyswarm.proto.model.spec import HealthConfig, PortConfig
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.tasks import listening, network_request, wait_reporter
-from pyswarm.worker.network.kernel.dumps import listening_tcp_sockets
-from pyswarm.worker.network.socket_tables import listeners_of, read_listeners
+from pyswarm.worker.kernel.dumps import listening_tcp_sockets
+from pyswarm.worker.kernel.socket_tables import listeners_of, read_listeners
 
 SERVING, LOOPBACK = Listeners((8000,)), Listeners(loopback_ports=(8000,))
 HELD = PortWait((8000,), is_held=True)

@@ -24,8 +24,8 @@ from pyswarm.worker.agent.tasks.network_request import (
     network_request_of,
     published_ports,
 )
-from pyswarm.worker.network import socket_tables
-from pyswarm.worker.network.container_links import NetworkAddress
+from pyswarm.worker.kernel import socket_tables
+from pyswarm.worker.network.model.container_links import NetworkAddress
 from pyswarm.worker.network.port import JoinedNetwork
 
 WEB = PortConfig(target_port=80, published_port=8080)

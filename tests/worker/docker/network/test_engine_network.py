@@ -13,7 +13,7 @@ from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.worker.docker.network import addresses, relay
 from pyswarm.worker.docker.network.connection import reset_on_close
 from pyswarm.worker.docker.network.engine_network import EngineNetwork
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
 
 HOST = "127.0.0.1"
 

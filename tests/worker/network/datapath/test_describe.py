@@ -11,9 +11,9 @@ import pytest
 from lib.network.peer_nodes import Node, nodes_on_a_switch
 
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.kernel.routes import ROUTED_MAX, Route, foreign_networks
 from pyswarm.worker.network.datapath import describe, keys
 from pyswarm.worker.network.datapath.describe import detect_data_path, until_assigned
-from pyswarm.worker.network.kernel.routes import ROUTED_MAX, Route, foreign_networks
 
 
 @pytest.fixture(scope="module")

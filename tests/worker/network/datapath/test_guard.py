@@ -11,11 +11,11 @@ from lib.network.peer_nodes import PORT, Node, full_update, nodes_on_a_switch, p
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.network.datapath.guard import Guard
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.nft import PacketFilter
-from pyswarm.worker.network.tunnel_addressing import MESH_VNI, OVERLAY_VNI
-from pyswarm.worker.network.views import Views, apply_updates
+from pyswarm.worker.network.model.tunnel_addressing import MESH_VNI, OVERLAY_VNI
+from pyswarm.worker.network.model.views import Views, apply_updates
 
 pytestmark = pytest.mark.kernel
 

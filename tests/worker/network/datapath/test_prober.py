@@ -11,15 +11,15 @@ from lib.network.peer_nodes import PORT, Node, nodes_on_a_switch, peer, views_of
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Share
 from pyswarm.proto.model.networks import MTU_OPTION, DataPath
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.datapath import probes
 from pyswarm.worker.network.datapath.prober import DataPathProber
 from pyswarm.worker.network.datapath.probes import Kind, Probe
 from pyswarm.worker.network.datapath.taps import tap
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
-from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd
-from pyswarm.worker.network.tunnel_addressing import MESH_VNI, OVERLAY_VNI
-from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.network.datapath.tunnel import Tunnel, TunnelEnd
+from pyswarm.worker.network.model.tunnel_addressing import MESH_VNI, OVERLAY_VNI
+from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
 
 pytestmark = pytest.mark.kernel
 

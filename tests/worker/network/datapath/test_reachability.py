@@ -3,8 +3,8 @@
 import pytest
 
 from pyswarm.worker.network.datapath.findings import isolation_problems
-from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.datapath.reachability import Reachability
+from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
 
 PATH = PeerPath(Tunnel.OVERLAY, 2)
 

@@ -13,7 +13,6 @@ from pyswarm.proto.model.network_views import Endpoint, NetworkSettings, Network
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network.datapath import probes
 from pyswarm.worker.network.datapath.findings import Fault, problems_of
-from pyswarm.worker.network.datapath.peer_paths import PeerPath, Tunnel
 from pyswarm.worker.network.datapath.probes import Kind, Probe
 from pyswarm.worker.network.datapath.rounds import (
     ATTEMPTS_PER_SECOND_MAX,
@@ -23,7 +22,8 @@ from pyswarm.worker.network.datapath.rounds import (
     affects_paths,
     paths_of,
 )
-from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
+from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
 
 OWN = DataPath("10.9.0.1", 1500)
 PATH = PeerPath(Tunnel.OVERLAY, 2)

@@ -10,11 +10,11 @@ from lib.network.mesh_machines import CLIENT, Machines, ask, ip_batch, set_sysct
 from lib.network.routed_node import LAN, LAN6, NODE, NODE6, NODE_PRIVATE, RoutedNode, container_id, published
 
 from pyswarm.proto.model.network_views import Share
+from pyswarm.worker.kernel.conntrack import Conntrack
 from pyswarm.worker.network.host.ipam import SUBNET6
 from pyswarm.worker.network.host.joining import AttachOptions
+from pyswarm.worker.network.host.path_addresses import path_address
 from pyswarm.worker.network.host.plan import IPV4
-from pyswarm.worker.network.kernel.conntrack import Conntrack
-from pyswarm.worker.network.mesh.path_addresses import path_address
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

@@ -5,11 +5,11 @@ from lib.network.firewall_probes import is_closed, is_open
 from lib.network.routed_node import LAN, NODE, PRIVATE, RoutedNode, container_id, published
 from lib.timeouts import eventually
 
-from pyswarm.worker.network import host_network, tc_filters
+from pyswarm.worker.kernel import dumps, tc_filters
 from pyswarm.worker.network.firewall import fail_closed
 from pyswarm.worker.network.firewall.rules import TABLE
 from pyswarm.worker.network.host.plan import BRIDGE
-from pyswarm.worker.network.kernel import dumps
+from pyswarm.worker.network.node import host_network
 
 pytestmark = pytest.mark.kernel
 

@@ -32,8 +32,8 @@ from pyswarm.worker.network.firewall.firewall import FirewallSettings
 from pyswarm.worker.network.host.plan import MESH
 from pyswarm.worker.network.mesh import engine_prober
 from pyswarm.worker.network.mesh.rules import ENGINE_TABLE
-from pyswarm.worker.network.updates import NetworkUpdate
-from pyswarm.worker.network.views import apply_updates
+from pyswarm.worker.network.model.updates import NetworkUpdate
+from pyswarm.worker.network.model.views import apply_updates
 
 pytestmark = pytest.mark.kernel
 

@@ -24,11 +24,11 @@ from lib.network.mesh_machines import (
 )
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, Share
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.host import nat64
 from pyswarm.worker.network.host.ipam import CLIENTS
-from pyswarm.worker.network.host_network import AttachOptions
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.views import NetworkUpdate
+from pyswarm.worker.network.model.views import NetworkUpdate
+from pyswarm.worker.network.node.host_network import AttachOptions
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

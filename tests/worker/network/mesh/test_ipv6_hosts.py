@@ -11,10 +11,9 @@ from lib.network.machine import await_local_address
 from lib.network.mesh_machines import Machines, Node, ask, ip_batch, reaches, set_sysctl, socket_in
 
 from pyswarm.proto.model.network_views import Share
-from pyswarm.worker.network import tc_filters
+from pyswarm.worker.kernel import namespaces, tc_filters
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.host import nat64
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

@@ -17,10 +17,10 @@ from lib.network.mesh_machines import (
 
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
 from pyswarm.proto.model.network_views import Share
+from pyswarm.worker.network.host.path_addresses import mask_of_node, path_address
 from pyswarm.worker.network.host.plan import FROM_OTHER_LOOPBACK, IPV4
 from pyswarm.worker.network.host.ports import check_ports
-from pyswarm.worker.network.host_network import AttachOptions
-from pyswarm.worker.network.mesh.path_addresses import mask_of_node, path_address
+from pyswarm.worker.network.node.host_network import AttachOptions
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

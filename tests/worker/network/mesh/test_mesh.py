@@ -27,13 +27,13 @@ from lib.network.mesh_machines import (
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer, Share
+from pyswarm.worker.kernel import dumps
 from pyswarm.worker.network.datapath import describe
 from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
-from pyswarm.worker.network.host_network import AttachOptions
-from pyswarm.worker.network.kernel import dumps
+from pyswarm.worker.network.host.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.mesh.device import ROUTING_TABLE
-from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
-from pyswarm.worker.network.views import NetworkUpdate
+from pyswarm.worker.network.model.views import NetworkUpdate
+from pyswarm.worker.network.node.host_network import AttachOptions
 
 pytestmark = pytest.mark.kernel
 

@@ -9,12 +9,12 @@ from lib.examples import examples
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Peer, Share
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.host.path_addresses import NUMBER_MAX, ends_of, path_address
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4
 from pyswarm.worker.network.host.ports import Port
-from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX, ends_of, path_address
 from pyswarm.worker.network.mesh.rules import table_of
 from pyswarm.worker.network.mesh.state import MeshState
-from pyswarm.worker.network.views import Delta, NetworkUpdate, Views, apply_updates
+from pyswarm.worker.network.model.views import Delta, NetworkUpdate, Views, apply_updates
 
 OWN = 1
 

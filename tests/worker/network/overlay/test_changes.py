@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Internal, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.network_views import NetworkService, NetworkSettings, NetworkViewUpdate
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.conntrack import Conntrack
-from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.conntrack import Conntrack
+from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 
 pytestmark = pytest.mark.kernel

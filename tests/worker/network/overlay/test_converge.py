@@ -12,11 +12,10 @@ from lib.network.overlay_nodes import TIMEOUT_SECONDS, Box, Node, Nodes, endpoin
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import NetworkViewUpdate
-from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.rtnetlink import Request, RtnetlinkSocket, Watch
 from pyswarm.worker.network.overlay import overlay, rules
-from pyswarm.worker.network.rtnetlink import Request, RtnetlinkSocket, Watch
 
 pytestmark = pytest.mark.kernel
 

@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import Endpoint, LocalNodeInfo, NetworkService, NetworkViewUpdate, Peer
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
 from pyswarm.worker.network.overlay import elements, rules
 from pyswarm.worker.network.overlay.balancing import Balancing, balancing_chain_name
 from pyswarm.worker.network.overlay.elements import Elements
 from pyswarm.worker.network.overlay.layout import link_mtu
 from pyswarm.worker.network.overlay.remotes import Remotes
-from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 
 NOTHING = Views(LocalNodeInfo(1, 4789))
 OWN = DataPath("10.9.0.1", 1500, public_key="key")

@@ -10,9 +10,9 @@ from lib.network.overlay_nodes import NETWORKS, Nodes, endpoint, observed_source
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import Endpoint, NetworkViewUpdate
+from pyswarm.worker.network.model.views import as_update
 from pyswarm.worker.network.overlay.layout import ENCRYPTED_TUNNEL, PLAIN_TUNNEL, SINK_LINK
 from pyswarm.worker.network.overlay.remote_path import RemotePath
-from pyswarm.worker.network.views import as_update
 
 pytestmark = pytest.mark.kernel
 

@@ -11,10 +11,10 @@ from lib.names_node import until
 from lib.network.overlay_nodes import PORT, Box, Nodes, endpoint, observed_source, port_of
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
-from pyswarm.worker.network.kernel import netfilter, netlink
-from pyswarm.worker.network.kernel.conntrack import Conntrack
-from pyswarm.worker.network.kernel.netlink import attributes
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
+from pyswarm.worker.kernel import netfilter, netlink
+from pyswarm.worker.kernel.conntrack import Conntrack
+from pyswarm.worker.kernel.netlink import attributes
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 
 pytestmark = pytest.mark.kernel
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lib.network.overlay_nodes import Nodes, endpoint, observed_source
 
-from pyswarm.worker.network.rtnetlink import RtnetlinkSocket, Rule
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket, Rule
 
 
 @pytest.mark.kernel

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from lib.network.routed_node import RoutedNode, routed_node
 
-from pyswarm.worker.dns.controller import ServerActivation
+from pyswarm.worker.network.dns.controller import ServerActivation
 
 
 @pytest.fixture

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.standalone import StandaloneEndpoint, StandaloneSpec
 from pyswarm.worker.network.host.joining import AttachOptions
-from pyswarm.worker.network.standalone.containers import SandboxFiles
+from pyswarm.worker.network.model.views import NetworkUpdate
+from pyswarm.worker.network.node.sandboxes import SandboxFiles
 from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment
-from pyswarm.worker.network.views import NetworkUpdate
 from pyswarm.worker.standalone.networks.attachments import settings_of
 
 pytestmark = pytest.mark.kernel

@@ -11,8 +11,8 @@ from lib.network.routed_node import LAN, LAN6, NODE, NODE6, RoutedNode, containe
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.standalone import StandaloneEndpoint, StandaloneSpec
-from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.standalone.containers import SandboxFiles
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.network.node.sandboxes import SandboxFiles
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

@@ -18,12 +18,12 @@ from pyswarm.proto.model.networks import DataPath, NetworkSpec, Subnet
 from pyswarm.proto.model.standalone import PortBinding, StandaloneEndpoint, StandaloneSpec
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.dns import answers, wire
-from pyswarm.worker.dns.controller import ServerActivation
 from pyswarm.worker.dns.names_file import Reader
-from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.network.dns.controller import ServerActivation
+from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.model.views import NetworkUpdate
 from pyswarm.worker.network.networks import Networks
-from pyswarm.worker.network.views import NetworkUpdate
 from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
 from pyswarm.worker.standalone.networks.provider import NetworkProvider
 

@@ -11,8 +11,8 @@ from lib.network.routed_node import LAN, NODE, NODE6, RoutedNode
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import Subnet
+from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.firewall.firewall import CLOUD_RULES_FILE
-from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.local_bridges import veths
 from pyswarm.worker.standalone.networks.driver_options import NAME_OPTION
 

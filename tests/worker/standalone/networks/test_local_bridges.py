@@ -15,7 +15,7 @@ from pyswarm.proto.model.networks import MTU_OPTION, Subnet
 from pyswarm.proto.model.standalone import StandaloneEndpoint
 from pyswarm.worker.dns import answers, wire
 from pyswarm.worker.dns.names_file import Reader
-from pyswarm.worker.network.standalone.containers import SandboxFiles
+from pyswarm.worker.network.node.sandboxes import SandboxFiles
 from pyswarm.worker.standalone.networks import driver_options as options
 
 pytestmark = pytest.mark.kernel

@@ -20,7 +20,7 @@ from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.dispatcher.assignments import read_assignments
-from pyswarm.worker.network.views import Views, apply_updates
+from pyswarm.worker.network.model.views import Views, apply_updates
 
 FRONT = a_service_on("front", published=8080)
 E1, E2 = (a_task(f"e{slot}", service=FRONT, node="engine", slot=slot) for slot in (1, 2))

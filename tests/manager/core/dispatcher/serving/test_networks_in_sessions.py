@@ -32,7 +32,7 @@ from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.v1 import ca_pb2, types_pb2
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.worker.agent.dispatcher.assignments import read_assignments
-from pyswarm.worker.network.views import Views, apply_updates
+from pyswarm.worker.network.model.views import Views, apply_updates
 
 KEY = Secret("key", spec=SecretSpec("key", data=b"K"))
 WEB = a_service_on("web", "net", container=ContainerSpec(secrets=(SecretReference("key", "key"),)))

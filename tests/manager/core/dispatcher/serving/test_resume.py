@@ -33,7 +33,7 @@ from pyswarm.worker.agent.dispatcher.assignments import AssignmentUpdate
 from pyswarm.worker.agent.dispatcher.contact import Contact
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
 from pyswarm.worker.agent.dispatcher.session import Sessions
-from pyswarm.worker.network.views import Views, apply_updates
+from pyswarm.worker.network.model.views import Views, apply_updates
 
 SETTLE_SECONDS = 4.0
 NETWORKS = {"net": 0, "other": 1}

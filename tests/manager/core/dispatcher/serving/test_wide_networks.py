@@ -20,7 +20,7 @@ from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.worker.agent.dispatcher.assignments import read_assignments
-from pyswarm.worker.network.views import Views, apply_updates
+from pyswarm.worker.network.model.views import Views, apply_updates
 
 NODES = 30
 PER_SECOND = 10

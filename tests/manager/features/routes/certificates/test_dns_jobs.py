@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pyswarm.manager.features.routes.certificates import acme_client, dns_lookup, job_process, jobs
 from pyswarm.manager.features.routes.certificates.job_main import execute
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.kernel import namespaces
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root: makes a network namespace")]
 
