@@ -1,4 +1,4 @@
-"""Decide which services one `up` deploys, and in which order (pure)."""
+"""Decide which services one `up` deploys (pure). steps.py decides in which order."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
@@ -6,7 +6,6 @@ from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import StartCondition
 
 
 def named_services(
@@ -30,27 +29,6 @@ def named_services(
 def with_dependencies(specs: Sequence[ServiceSpec], names: Collection[str]) -> frozenset[str]:
     dependencies = {spec.name: [dependency.service for dependency in spec.depends_on] for spec in specs}
     return reachable(names, lambda name: dependencies.get(name, ()))
-
-
-def one_time_steps(specs: Sequence[ServiceSpec]) -> frozenset[str]:
-    """Return the services that others wait for to complete."""
-    dependencies = (dependency for spec in specs for dependency in spec.depends_on)
-    return frozenset(item.service for item in dependencies if item.condition is StartCondition.COMPLETED)
-
-
-def deferred_services(specs: Sequence[ServiceSpec], *, pending: Collection[str]) -> frozenset[str]:
-    """Return the services that must not be deployed before a `pending` one-time step, such as a migration, completes.
-
-    The managers apply `depends_on` only to a service's first start, so `up` orders updates itself.
-    """
-    dependents: dict[str, list[str]] = {}
-    waiting = []
-    for spec in specs:
-        for dependency in spec.depends_on:
-            dependents.setdefault(dependency.service, []).append(spec.name)
-            if dependency.condition is StartCondition.COMPLETED and dependency.service in pending:
-                waiting.append(spec.name)
-    return reachable(waiting, lambda name: dependents.get(name, ()))
 
 
 def build_name_of(image: str) -> str:

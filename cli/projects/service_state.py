@@ -25,6 +25,7 @@ class ServiceState(Struct, frozen=True):
     is_settled: bool
     is_working: bool
     is_running: bool
+    has_completed: bool
     has_stopped: bool
     has_unfinished_update: bool
     was_rolled_back: bool
@@ -54,6 +55,7 @@ def state_of(observation: Observation, *, now: float) -> ServiceState:
         is_settled=is_settled,
         is_working=(has_converged or is_running) and not (progress.warning or is_unstable),
         is_running=is_running,
+        has_completed=has_converged and not has_live_task and service.spec.schedule is None,
         has_stopped=has_failed and not has_live_task,
         has_unfinished_update=(is_updating or is_paused) and not _was_only_restarted(service),
         was_rolled_back=service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED),

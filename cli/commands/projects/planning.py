@@ -29,6 +29,7 @@ from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.previews import with_free_ports, with_own_names
 from pyswarm.cli.projects.selection import build_name_of, named_services, reachable, with_dependencies
 from pyswarm.cli.projects.service_state import ServiceState, state_of
+from pyswarm.cli.projects.steps import outdated_steps
 from pyswarm.cli.projects.summary import BuildSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.takeover import (
     check_renamed,
@@ -142,7 +143,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     if not options.take_over:
         check_takeover(name, project.default_name, services, list(deployed.specs.values()), removed=removed)
 
-    restarted = _restart_reasons(deployed, selected, forced=named if options.force_recreate else ())
+    restarted = _restart_reasons(deployed, services, forced=named if options.force_recreate else ())
     # As under Compose, a changed secret or config file is simply used.
     policy = ContentPolicy(rotated_secrets=frozenset(secret.name for secret in request.secrets), rotates_configs=True)
     deploy = replace(
@@ -242,12 +243,18 @@ def _deployed_images(deployed: DeployedStack, names: Collection[str]) -> dict[st
     return {build_name_of(image): image for image in images if "@" in image and build_name_of(image) in names}
 
 
-def _restart_reasons(deployed: DeployedStack, selected: Collection[str], *, forced: Collection[str]) -> dict[str, str]:
+def _restart_reasons(
+    deployed: DeployedStack, specs: Sequence[ServiceSpec], *, forced: Collection[str]
+) -> dict[str, str]:
     """Return the services whose tasks are replaced even if they are unchanged. Compose also starts what has stopped."""
+    states = {spec.name: deployed.states[spec.name] for spec in specs if spec.name in deployed.states}
+    completed = [name for name, state in states.items() if state.has_completed]
+    planned = deployed.specs | {spec.name: spec for spec in specs}
+    services = {row.spec.name: row.service for row in deployed.rows}
     return {
-        name: "--force-recreate" if name in forced else "it has failed"
-        for name, state in deployed.states.items()
-        if name in forced or (name in selected and state.has_stopped)
+        **outdated_steps(completed, list(planned.values()), services, deployed.tasks),
+        **{name: "it has failed" for name, state in states.items() if state.has_stopped},
+        **{name: "--force-recreate" for name in states if name in forced},
     }
 
 

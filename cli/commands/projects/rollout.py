@@ -6,7 +6,7 @@ conditional on the stack's version, so that two commands at once neither merge t
 
 import asyncio
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final, Literal
 
@@ -26,8 +26,8 @@ from pyswarm.cli.progress.convergence import Convergence, Goal, ServiceProgress,
 from pyswarm.cli.progress.follow import follow, observe
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.images import build_images, with_images
-from pyswarm.cli.projects.selection import deferred_services, one_time_steps
 from pyswarm.cli.projects.service_state import ServiceState, should_undo, were_rolled_back
+from pyswarm.cli.projects.steps import awaited_steps, stages_of
 from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -35,7 +35,7 @@ from pyswarm.common.dedicated_task import run_together
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, port_problem
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
-from pyswarm.proto.model.spec import ServiceSpec, images_of
+from pyswarm.proto.model.spec import images_of
 
 _POLL_SECONDS: Final = 0.5
 
@@ -69,7 +69,7 @@ class Rollout:
         self._options = options
         self._stack = plan.deploy.name
         self._version = plan.deploy.unchanged_since
-        self._steps = one_time_steps(plan.deploy.services)
+        self._steps = awaited_steps(plan.deploy.services)
         self._is_recorded = False
         self._deadline: float | None = None
 
@@ -88,7 +88,8 @@ class Rollout:
             self._deadline = SYSTEM_CLOCK.monotonic() + self._options.wait_seconds
         changed = {service.name for service in self._plan.summary.services if service.action != "unchanged"}
         unfinished = {name for name, state in deployed.states.items() if not self._is_done(name, state)}
-        stages = _stages(deploy, changed=changed, unfinished=unfinished, existing=deployed.states.keys())
+        steps = self._steps | {name for name, state in deployed.states.items() if state.has_completed}
+        stages = stages_of(deploy, steps=steps, changed=changed, unfinished=unfinished, existing=deployed.states)
         for stage in stages:
             changes = await self._apply(stage)
             if stage is stages[-1] and not self._options.wait:
@@ -294,25 +295,6 @@ class Rollout:
             f"another command has changed stack {self._stack} since the plan was made, so the plan was not applied",
             remedy="Run the command again for a new plan. Finished builds are not repeated.",
         )
-
-
-def _stages(
-    deploy: StackDeploy, *, changed: Collection[str], unfinished: Collection[str], existing: Collection[str]
-) -> list[StackDeploy]:
-    """Split a deploy so that one-time steps complete before the services that wait for them are updated."""
-    deferred = deferred_services(deploy.services, pending={*changed, *unfinished})
-    if not any(name in changed and name in existing for name in deferred):
-        return [deploy]
-    first: list[ServiceSpec] = [spec for spec in deploy.services if spec.name not in deferred]
-    return [
-        replace(
-            deploy,
-            services=first,
-            retained_services=deploy.retained_services | deferred,
-            recreated_services=deploy.recreated_services - deferred,
-        ),
-        replace(deploy, recreated_services=deploy.recreated_services & deferred),
-    ]
 
 
 def _error(failure: Failure, state: str) -> FailedPrecondition:

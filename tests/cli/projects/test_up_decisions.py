@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from pyswarm.cli.commands.projects.seeds import filled_volumes, without_seeds_of
 from pyswarm.cli.progress.convergence import Observation
 from pyswarm.cli.projects.mounts import MountKind, MountRow
-from pyswarm.cli.projects.selection import deferred_services, named_services, with_dependencies
+from pyswarm.cli.projects.selection import named_services, with_dependencies
 from pyswarm.cli.projects.service_state import should_undo, state_of
 from pyswarm.cli.projects.summary import ServiceSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.summary_output import summary_text
@@ -33,11 +33,6 @@ def test_a_named_service_brings_its_dependencies():
     assert with_dependencies(SPECS, named) == {"shop_db", "shop_migrate", "shop_web"}
     with pytest.raises(NotFound, match="no such service: wbe"):
         named_services("shop", SPECS, ["wbe"], owners={})
-
-
-def test_only_what_waits_for_a_pending_step_is_deferred():
-    assert deferred_services(SPECS, pending={"shop_migrate"}) == {"shop_web", "shop_proxy"}
-    assert deferred_services(SPECS, pending={"shop_db", "shop_web"}) == set()
 
 
 def database(volume, *, project=None, image="registry.lab/postgres:16", seed=""):

@@ -1,0 +1,104 @@
+"""Decide when a project's one-time steps, such as migrations, run again, and what must wait for them (pure).
+
+The managers apply `depends_on` only to a service's first start, so `up` orders later changes itself. Whether a step is
+outdated follows from stored tasks, so the next `up` finishes what an interrupted or partial one has left.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from graphlib import TopologicalSorter
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from pyswarm.cli.projects.selection import with_dependencies
+from pyswarm.cli.records import StackDeploy, TaskList
+from pyswarm.common.rules.mount_claims import writes_data
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
+from pyswarm.proto.model.states import StartCondition, TaskState
+
+
+def awaited_steps(specs: Sequence[ServiceSpec]) -> frozenset[str]:
+    """Return the services that others wait for to complete."""
+    dependencies = (dependency for spec in specs for dependency in spec.depends_on)
+    return frozenset(item.service for item in dependencies if item.condition is StartCondition.COMPLETED)
+
+
+def outdated_steps(
+    completed: Collection[str], specs: Sequence[ServiceSpec], deployed: Mapping[str, Service], tasks: TaskList
+) -> dict[str, str]:
+    """Return why each of the `completed` services must run again, leaving out those that need not.
+
+    One must if a service that it depends on, also indirectly, is newer than its last run or has other data than at that
+    time. `specs` are the stack's services as they will be after the deploy.
+    """
+    planned, reasons = {spec.name: spec for spec in specs}, dict[str, str]()
+    for step in completed:
+        own = (task for task in tasks.tasks if task.service_id == deployed[step].id)
+        ran_at = max((task.status.timestamp for task in own if task.state is TaskState.COMPLETE), default=None)
+        if ran_at is None:
+            continue
+        for name in sorted(with_dependencies(specs, [step]) & planned.keys() - {step}):
+            if name not in deployed or deployed[name].created_at > ran_at:
+                reasons.setdefault(step, f"{name} is new")
+            elif _data_of(_template_at(deployed[name], tasks, ran_at)) != _data_of(planned[name].task_template):
+                reasons.setdefault(step, f"{name} has other data")
+    return reasons
+
+
+def stages_of(
+    deploy: StackDeploy,
+    *,
+    steps: Collection[str],
+    changed: Collection[str],
+    unfinished: Collection[str],
+    existing: Collection[str],
+) -> list[StackDeploy]:
+    """Split a deploy, so that a step runs once its dependencies are up, and completes before its dependents change.
+
+    `changed` are the services that the deploy creates or changes, and `unfinished` those that are not up. Each stage
+    includes the earlier ones, and the last is the whole deploy.
+    """
+    numbers = _stage_numbers(deploy.services, steps=steps, pending={*changed, *unfinished}, existing=existing)
+    last = max((number for name, number in numbers.items() if name in changed), default=0)
+    stages = []
+    for stage in range(last + 1):
+        later = frozenset(name for name, number in numbers.items() if stage < min(number, last))
+        stages.append(
+            replace(
+                deploy,
+                services=[spec for spec in deploy.services if spec.name not in later],
+                retained_services=deploy.retained_services | later,
+                recreated_services=frozenset(name for name in deploy.recreated_services if numbers[name] == stage),
+            )
+        )
+    return stages
+
+
+def _stage_numbers(
+    specs: Sequence[ServiceSpec], *, steps: Collection[str], pending: Collection[str], existing: Collection[str]
+) -> dict[str, int]:
+    by_name, numbers = {spec.name: spec for spec in specs}, dict[str, int]()
+    graph = {spec.name: [item.service for item in spec.depends_on if item.service in by_name] for spec in specs}
+    for name in TopologicalSorter(graph).static_order():
+        if name in steps and name in pending:
+            awaited = with_dependencies(specs, graph[name]) & by_name.keys()
+        else:
+            awaited = awaited_steps([by_name[name]]) & by_name.keys()
+        # The managers order new services among themselves.
+        earlier = (other for other in awaited if other in pending and (name in existing or other in existing))
+        numbers[name] = max([0, *(numbers[other] for other in graph[name]), *(numbers[other] + 1 for other in earlier)])
+    return numbers
+
+
+def _template_at(service: Service, tasks: TaskList, at: float) -> TaskSpec:
+    """Return what the service ran at that time or, if the task history does not reach so far back, soon after it."""
+    known = [task for task in tasks.tasks if task.service_id == service.id and task.revision_id in tasks.revisions]
+    earlier = [task for task in known if task.created_at <= at]
+    age = attrgetter("created_at")
+    task = max(earlier, key=age, default=None) or min(known, key=age, default=None)
+    return service.spec.task_template if task is None else tasks.revisions[task.revision_id].task_template
+
+
+def _data_of(template: TaskSpec) -> set[tuple[str, str, str]]:
+    return {(mount.source, mount.subpath, mount.target) for mount in mounts_of(template) if writes_data(mount)}
