@@ -12,7 +12,7 @@ from lib.builders import a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.core.orchestrator.replica_count import desired_replicas
+from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.features.autoscaling.decision import (
     MEAN_SECONDS,
     PERIOD_SECONDS,

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.manager.api.explain.conditions import condition_changes
-from pyswarm.manager.core.orchestrator.replica_count import change_text
+from pyswarm.manager.core.tasks.replica_count import change_text
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Node, Scale, Service, Task, UpdateStatus

@@ -26,9 +26,9 @@ from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.core.orchestrator.moves.overcommit import evict_overcommitted
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
-from pyswarm.manager.core.orchestrator.replica_count import desired_replicas
 from pyswarm.manager.core.orchestrator.revalidate import Revalidator, by_slot, first_part
 from pyswarm.manager.core.orchestrator.steady_state import is_steady
+from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.store.batch import parts
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.conflict import Conflict

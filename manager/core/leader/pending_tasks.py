@@ -11,13 +11,13 @@ from itertools import islice
 from operator import attrgetter
 
 from pyswarm.manager.core.leader.dirty import placement_fields
-from pyswarm.manager.core.orchestrator.replica_count import desired_replicas
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.filters import has_same_reasons, refusal
 from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.refusals import requirements_key
 from pyswarm.manager.core.scheduler.volume_locations import follows_volumes
+from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.store.batch import CHANGES_PER_PART
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot

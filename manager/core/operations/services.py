@@ -19,12 +19,12 @@ from pyswarm.manager.core.operations.cluster_volumes import with_cluster_volumes
 from pyswarm.manager.core.operations.network_references import restore_removed_networks, with_networks
 from pyswarm.manager.core.operations.secrets import with_preconditions, with_references
 from pyswarm.manager.core.orchestrator.jobs import completed_slots
-from pyswarm.manager.core.orchestrator.replica_count import desired_replicas, scale_changes, with_current_count
 from pyswarm.manager.core.orchestrator.slots import NewId
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import is_eligible
+from pyswarm.manager.core.tasks.replica_count import desired_replicas, scale_changes, with_current_count
 from pyswarm.manager.features.routes.network import PROXY_NETWORK, without_proxy_network
 from pyswarm.manager.features.routes.ownership import check_unmanaged
 from pyswarm.manager.features.routes.table import has_routes_after

@@ -45,9 +45,9 @@ from pyswarm.manager.core.operations.stack_payloads import (
     prune_replaced,
     restore_payloads,
 )
-from pyswarm.manager.core.orchestrator.replica_count import desired_replicas, with_current_count
 from pyswarm.manager.core.orchestrator.slots import NewId
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
+from pyswarm.manager.core.tasks.replica_count import desired_replicas, with_current_count
 from pyswarm.manager.features.routes.option_guards import with_current_protection
 from pyswarm.manager.features.routes.table import has_routes_after, routed_services
 from pyswarm.manager.features.routes.writes import finish_routes, prepare_proxy_network, with_proxy_network_kept

@@ -28,7 +28,6 @@ from pyswarm.manager.core.orchestrator.moves.volume_moves import (
     may_wait_for_move,
     why_update_awaits_move,
 )
-from pyswarm.manager.core.orchestrator.replica_count import change_text, desired_replicas
 from pyswarm.manager.core.orchestrator.restart import (
     RestartDecision,
     restart_after_exit,
@@ -70,6 +69,7 @@ from pyswarm.manager.core.scheduler.volume_locations import is_pinned_to_data
 from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import blocks_replacement, is_drained, is_eligible, is_lost, reason_to_leave
+from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.reasons import storable

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.values.units import format_duration
-from pyswarm.manager.core.orchestrator.replica_count import change_text, desired_replicas
+from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
 from pyswarm.manager.features.autoscaling.metrics import (
     STARTUP_SECONDS,
     Need,

@@ -2,7 +2,7 @@
 
 from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.manager.api.explain.restarts import utc_time
-from pyswarm.manager.core.orchestrator.replica_count import change_text
+from pyswarm.manager.core.tasks.replica_count import change_text
 from pyswarm.manager.features.autoscaling.decision import AutoscaleStatus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Scale, Service

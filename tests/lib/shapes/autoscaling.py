@@ -6,7 +6,7 @@ from lib.builders import a_revision, a_service
 from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.core.orchestrator.replica_count import scale_changes, with_current_count
+from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
 from pyswarm.manager.features.autoscaling.decision import decide_scale
 from pyswarm.manager.features.usage.port import MeanUsage
 from pyswarm.manager.store.snapshot import Snapshot

@@ -22,7 +22,6 @@ from pyswarm.manager.core.operations.cluster_volumes import with_conversions_kep
 from pyswarm.manager.core.operations.network_references import restore_removed_networks, with_networks
 from pyswarm.manager.core.operations.secrets import with_references
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
-from pyswarm.manager.core.orchestrator.replica_count import scale_changes, with_current_count
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.orchestrator.updates.progress import (
@@ -39,6 +38,7 @@ from pyswarm.manager.core.orchestrator.updates.retry import (
     retry_reason,
 )
 from pyswarm.manager.core.tasks.placement import satisfies
+from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
 from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes
 from pyswarm.manager.features.routes.option_guards import with_current_protection
 from pyswarm.manager.features.routes.writes import as_requested, finish_routes, prepare_proxy_network

@@ -7,7 +7,7 @@ import pytest
 from lib.builders import a_cluster, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.core.orchestrator.replica_count import change_text
+from pyswarm.manager.core.tasks.replica_count import change_text
 from pyswarm.manager.features.autoscaling.decision import AutoscaleDecision, AutoscaleState, decide_scale
 from pyswarm.manager.features.usage.port import MeanUsage
 from pyswarm.manager.store.changes import Expect
