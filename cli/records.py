@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
+from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.networks import NetworkSpec
@@ -13,12 +14,18 @@ from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 
 
 class ServiceRow(Struct, frozen=True):
-    """A service with its running and desired task counts. `completed` counts the tasks of a job's current run."""
+    """A service with its running and desired task counts. `completed` counts the tasks of a job's current run.
+
+    `health` is the managers' assessment at `assessed_at`, by their clock. It is None if they are too old to make one,
+    or if the caller is a worker.
+    """
 
     service: Service
     running: int
     desired: int
     completed: int = 0
+    health: ServiceHealth | None = None
+    assessed_at: float = 0.0
 
     @property
     def spec(self) -> ServiceSpec:

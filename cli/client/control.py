@@ -24,6 +24,7 @@ from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
+from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Cluster, Config, JoinTokens, Node, Revision, Secret, Service, Task
@@ -133,9 +134,12 @@ class ControlClient:
             require_name(name, "service")
         request = pb.ListServicesRequest(ids=names, stack=stack)
         response = await self._stub.ListServices(request, timeout=CALL_TIMEOUT_SECONDS)
-        counts = {status.service_id: (status.running, status.desired, status.completed) for status in response.statuses}
-        rows, decode = response.services, (_decode_for_update if names else from_message)
-        return [ServiceRow(decode(row, Service), *counts.get(row.id, (0, 0, 0))) for row in rows]
+        statuses, unknown = {status.service_id: status for status in response.statuses}, pb.ServiceStatus()
+        decode = _decode_for_update if names else from_message
+        return [
+            row_with_status(decode(row, Service), statuses.get(row.id, unknown), assessed_at=response.assessed_at)
+            for row in response.services
+        ]
 
     async def service(self, name: str) -> Service:
         """Return the service with this id, name or unique id prefix."""
@@ -380,6 +384,11 @@ def decode_task_list(response: Any) -> TaskList:
         {message.id: from_message(message, Node) for message in response.nodes},
         {message.id: from_message(message, Service) for message in response.services},
     )
+
+
+def row_with_status(service: Service, status: pb.ServiceStatus, *, assessed_at: float = 0.0) -> ServiceRow:
+    health = from_message(status.health, ServiceHealth) if status.HasField("health") else None
+    return ServiceRow(service, status.running, status.desired, status.completed, health, assessed_at)
 
 
 def _decode_for_update(message: Any, record: type[R]) -> R:

@@ -55,18 +55,40 @@ class PortProblem(Struct, frozen=True):
         return f"{self.message}\n{self.remedy}"
 
 
-def port_problem(service: Service, tasks: Iterable[Task], *, only_port: int = 0) -> PortProblem | None:
-    """Return why connections cannot reach a service's running tasks; None if there is no known problem.
+class PortCheck:
+    """Compares what a service's tasks listen on with the `targets` of its routes and published TCP ports.
 
     Many programs open some of their published ports only on demand. So a published port on which nothing listens is a
     problem only if the task serves no port at all, or if the task that it replaced served this one.
     """
-    routed, published = routed_ports(service), published_tcp_ports(service.ports)
-    if service.spec.mode.is_job or not (routed or published):
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._routed = routed_ports(service)
+        self.targets = frozenset() if service.spec.mode.is_job else self._routed | published_tcp_ports(service.ports)
+        self._serves_udp = any(port.protocol != "tcp" for port in service.ports)
+
+    def unserved(self, task: Task) -> frozenset[int]:
+        """Return the ports that a running task should serve, but does not."""
+        listeners, service = task.status.listeners, self._service
+        if listeners is None or not (unserved := self.targets.difference(listeners.ports)):
+            return frozenset()
+        if service.update_status.state in UNFINISHED_UPDATES and task.spec_version != service.spec_version:
+            return unserved & self._routed  # it still has the published ports of its own revision
+        if self._serves_udp or unserved != self.targets:
+            expected = task.port_wait.ports if task.port_wait else ()
+            return unserved & self._routed.union(listeners.loopback_ports, expected)
+        return unserved
+
+    def serves_any(self, task: Task) -> bool:
+        return not self.targets or self.unserved(task) != self.targets
+
+
+def port_problem(service: Service, tasks: Iterable[Task], *, only_port: int = 0) -> PortProblem | None:
+    """Return why connections cannot reach a service's running tasks; None if there is no known problem."""
+    check = PortCheck(service)
+    if not check.targets:
         return None
-    serves_udp = any(port.protocol != "tcp" for port in service.ports)
-    is_updating = service.update_status.state in UNFINISHED_UPDATES
-    targets = routed | published
     running = not_serving = 0
     first: tuple[frozenset[int], Listeners] | None = None
     for task in tasks:
@@ -74,15 +96,9 @@ def port_problem(service: Service, tasks: Iterable[Task], *, only_port: int = 0)
             continue
         running += 1
         listeners = task.status.listeners
-        if listeners is None or task.status.is_shut or not (unserved := targets.difference(listeners.ports)):
+        if listeners is None or task.status.is_shut:
             continue
-        if is_updating and task.spec_version != service.spec_version:
-            unserved &= routed  # it still has the published ports of its own revision
-        elif serves_udp or unserved != targets:
-            unserved &= routed.union(listeners.loopback_ports, task.port_wait.ports if task.port_wait else ())
-        if only_port:
-            unserved &= {only_port}
-        if unserved:
+        if unserved := check.unserved(task) & {only_port} if only_port else check.unserved(task):
             not_serving += 1
             first = first or (unserved, listeners)
     return first and PortProblem(describe_unserved(*first), _remedy(*first), not_serving, running)

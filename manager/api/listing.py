@@ -6,12 +6,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.selection import find_services, in_stack
-from pyswarm.manager.core.operations.services import ReplicaCounts, service_counts
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.objects import ManagerStatus, Network, Node, Service
 from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -26,28 +30,50 @@ class ServiceListEncoder:
         self._services = EncodingCache(pb.ListServicesResponse, "services", types_pb2.Service)
         self._networks = EncodingCache(pb.ListServicesResponse, "networks", types_pb2.Network)
 
-    async def encode(self, snapshot: Snapshot, request: pb.ListServicesRequest, redact: Redactor) -> bytes:
-        def with_counts() -> list[tuple[Service, ReplicaCounts]]:
-            services = in_stack(find_services(snapshot, request.ids), request.stack)
-            return [(service, service_counts(snapshot, service)) for service in services]
+    async def encode(
+        self,
+        snapshot: Snapshot,
+        request: pb.ListServicesRequest,
+        redact: Redactor,
+        *,
+        rights: Rights | None = None,
+        now: float = 0.0,
+    ) -> bytes:
+        """Only a user, who has `rights`, gets the services' health: it quotes errors that are hidden from workers."""
 
-        # Counting a global service scans all nodes, which is too slow for the event loop.
-        services = await asyncio.to_thread(with_counts)
+        def with_statuses() -> list[tuple[Service, pb.ServiceStatus]]:
+            assessor, rows = Assessor(snapshot, now=now), []
+            for service in in_stack(find_services(snapshot, request.ids), request.stack):
+                counts = service_counts(snapshot, service)
+                health = rights and masked(assessor.assess(service, desired=counts.desired).health, rights)
+                rows.append((service, status_message(service, counts, health)))
+            return rows
+
+        # This walks over tasks and, for a global service, over all nodes, which is too slow for the event loop.
+        services = await asyncio.to_thread(with_statuses)
         networks = networks_with(
             snapshot, (vip.network_id for service, _ in services for vip in service.virtual_addresses)
         )
         return await encode_in_batches(
-            pb.ListServicesResponse(version=snapshot.version),
+            pb.ListServicesResponse(version=snapshot.version, assessed_at=now),
             (self._services.of(redact(service)) for service, _ in services),
             (self._networks.of(redact(network)) for network in networks),
-            statuses=(status_message(service, counts) for service, counts in services),
+            statuses=(status for _, status in services),
         )
 
 
-def status_message(service: Service, counts: ReplicaCounts) -> pb.ServiceStatus:
+def status_message(service: Service, counts: ReplicaCounts, health: ServiceHealth | None = None) -> pb.ServiceStatus:
     return pb.ServiceStatus(
-        service_id=service.id, running=counts.running, desired=counts.desired, completed=counts.completed
+        service_id=service.id,
+        running=counts.running,
+        desired=counts.desired,
+        completed=counts.completed,
+        health=health and to_message(health, pb.ServiceHealth),
     )
+
+
+def masked(health: ServiceHealth, rights: Rights) -> ServiceHealth:
+    return replace(health, cause=rights.mask(health.cause)) if health.cause else health
 
 
 def networks_with(snapshot: Snapshot, ids: Iterable[str]) -> list[Network]:

@@ -150,6 +150,12 @@ class World:
                 return
         raise AssertionError(f"the world did not come to rest in {ROUNDS_MAX} rounds")
 
+    def run_for(self, seconds: float) -> None:
+        end = self.clock.now() + seconds
+        while self.clock.now() < end:
+            if self.round(not_after=end) is None:
+                self.clock.advance(end - self.clock.now())
+
     def round(self, *, not_after: float = inf) -> float | None:
         """Decide, act, and advance to the next timer; return None when settled, else the time."""
         wake_times = []

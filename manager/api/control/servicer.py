@@ -172,7 +172,8 @@ class ControlServicer(
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> Any:
         snapshot, rights = await self._read(), caller_rights()
-        return await self._service_list.encode(await visible_part(snapshot, rights), request, rights.redact)
+        visible = await visible_part(snapshot, rights)
+        return await self._service_list.encode(visible, request, rights.redact, rights=rights, now=self._clock.now())
 
     async def RebalanceServices(
         self, request: pb.RebalanceServicesRequest, context: Any

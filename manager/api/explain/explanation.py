@@ -40,7 +40,7 @@ from pyswarm.manager.api.explain.volume_waits import (
     volume_node_groups,
 )
 from pyswarm.manager.core.allocator.addresses import full_network_name
-from pyswarm.manager.core.operations.services import service_counts
+from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget, drain_deadline, starts_first
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling

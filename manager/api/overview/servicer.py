@@ -14,7 +14,7 @@ from pyswarm.manager.api.overview.counts import TaskCounter
 from pyswarm.manager.api.overview.restarts import restarts_among
 from pyswarm.manager.api.overview.task_pages import task_page
 from pyswarm.manager.api.selection import one_service
-from pyswarm.manager.core.operations.services import service_counts
+from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store

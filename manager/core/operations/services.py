@@ -4,7 +4,6 @@ Specs arrive validated (common/validation/specs.py). What depends on the rest of
 ports, networks and versions. Stacks are handled in stacks.py.
 """
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import SPEC_TEMPLATES, template_features
@@ -18,13 +17,10 @@ from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
 from pyswarm.manager.core.operations.cluster_volumes import with_cluster_volumes
 from pyswarm.manager.core.operations.network_references import restore_removed_networks, with_networks
 from pyswarm.manager.core.operations.secrets import with_preconditions, with_references
-from pyswarm.manager.core.orchestrator.jobs import completed_slots
 from pyswarm.manager.core.orchestrator.slots import NewId
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
-from pyswarm.manager.core.tasks.node_support import NodeSupport
-from pyswarm.manager.core.tasks.placement import is_eligible
-from pyswarm.manager.core.tasks.replica_count import desired_replicas, scale_changes, with_current_count
+from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
 from pyswarm.manager.features.routes.network import PROXY_NETWORK, without_proxy_network
 from pyswarm.manager.features.routes.ownership import check_unmanaged
 from pyswarm.manager.features.routes.table import has_routes_after
@@ -39,12 +35,11 @@ from pyswarm.proto.model.objects import (
     CronStatus,
     Hold,
     JobStatus,
-    Node,
     Service,
     UpdateStatus,
 )
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of, payload_ids_of
-from pyswarm.proto.model.states import Availability, NodeState, UpdateState
+from pyswarm.proto.model.states import UpdateState
 
 
 def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_sent: AsSent | None = None) -> Plan:
@@ -302,47 +297,3 @@ def _require_service(snapshot: Snapshot, service_id: str, version: int = 0) -> S
     if version and service.version != version:
         raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
     return service
-
-
-class ReplicaCounts(Struct, frozen=True):
-    """What `service ls` shows as REPLICAS; `completed` counts the tasks of a job's current run."""
-
-    running: int
-    desired: int
-    completed: int = 0
-
-
-def service_counts(snapshot: Snapshot, service: Service) -> ReplicaCounts:
-    # A task on a lost node stays RUNNING in the store, because no agent can correct it.
-    running = snapshot.running_of_service(service.id)
-    mode = service.spec.mode
-    if mode.replicated is not None:
-        return ReplicaCounts(running, desired_replicas(snapshot, service))
-    if mode.global_mode is not None:
-        return ReplicaCounts(running, len(_nodes_to_run_on(snapshot, service)))
-    tasks = snapshot.tasks_of_service(service.id)
-    live = sum([t.is_live for t in tasks])
-    completed = len(completed_slots(service, tasks))
-    if service.spec.schedule is not None and not service.job_status.is_active:
-        return ReplicaCounts(running, 0, completed)
-    if mode.replicated_job is not None:
-        remaining = mode.replicated_job.total_completions - completed
-        return ReplicaCounts(running, min(remaining, mode.replicated_job.max_concurrent or remaining), completed)
-    return ReplicaCounts(running, live, completed)
-
-
-def _nodes_to_run_on(snapshot: Snapshot, service: Service) -> list[Node]:
-    """Return the nodes that a global service should run on, whether or not they have its tasks yet."""
-    constraints = service.spec.task_template.placement.constraints
-    occupied = {task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
-    supports = NodeSupport(snapshot, service)
-    # A paused node keeps its tasks, but gets no new ones.
-    return [
-        node
-        for node in snapshot.nodes()
-        if is_eligible(node, constraints) and (node.id in occupied or (_accepts_new_tasks(node) and supports(node)))
-    ]
-
-
-def _accepts_new_tasks(node: Node) -> bool:
-    return node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY

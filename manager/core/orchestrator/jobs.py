@@ -14,9 +14,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.core.health.counts import completed_slots
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_after_node_loss
-from pyswarm.manager.core.orchestrator.slots import NewId, Slot, SlotKey, next_attempt, slot_key, slots_of
+from pyswarm.manager.core.orchestrator.slots import NewId, Slot, SlotKey, next_attempt, slots_of
 from pyswarm.manager.core.orchestrator.updates.pending_revision import with_current_version
 from pyswarm.manager.core.scheduler.volume_holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import was_stopped_for_volume, was_withdrawn
@@ -76,13 +77,6 @@ def plan_run(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], *,
     status = _status(service, incomplete, now)
     why = f"job {service.spec.name}, run {status.iteration}: {_summary(slots, requests)}"
     return RunPlan(tuple(changes), status, min(recheck_times, default=None), why)
-
-
-def completed_slots(service: Service, tasks: Iterable[Task]) -> frozenset[SlotKey]:
-    """Return the slots in which one of `tasks` has completed in the present iteration."""
-    iteration = service.job_status.iteration
-    completed = (t for t in tasks if t.state is TaskState.COMPLETE and t.job_iteration == iteration)
-    return frozenset(slot_key(service, t) for t in completed if t.desired_state < TaskState.REMOVE)
 
 
 def _reconciled_task(snapshot: Snapshot, service: Service, task: Task, conditions: ConditionPolicy) -> Task:

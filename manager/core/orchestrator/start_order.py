@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.core.operations.services import service_counts
+from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.store.changes import Change, Create, Plan, Update

@@ -11,7 +11,7 @@ from typing import Final
 
 from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.api.access.rights import Rights
-from pyswarm.manager.core.operations.services import service_counts
+from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.features.metrics.outcomes import Outcomes
 from pyswarm.manager.features.usage.summary import Steps
 from pyswarm.manager.store.snapshot import Snapshot

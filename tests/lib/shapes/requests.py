@@ -16,6 +16,7 @@ from pyswarm.manager.api.access.images import owner_of
 from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.scope import check_new_stack, check_scope
 from pyswarm.manager.api.access.view import view_of
+from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.operations.nodes import keep_only_manager, remove_node, sync_manager_addresses
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import prune_payloads, rotate_payload
@@ -24,7 +25,6 @@ from pyswarm.manager.core.operations.services import (
     create_service,
     pause_or_resume_update,
     remove_service,
-    service_counts,
     update_service,
 )
 from pyswarm.manager.core.operations.stack_payloads import apply_payloads

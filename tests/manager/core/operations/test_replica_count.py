@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.view import EventFilter
 from pyswarm.manager.api.explain.events import user_events
-from pyswarm.manager.core.operations.services import create_service, service_counts
+from pyswarm.manager.core.health.counts import service_counts
+from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import NotUpgradedYet

@@ -11,8 +11,8 @@ from lib.examples import examples
 from lib.world import World
 from msgspec.structs import replace
 
+from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
 from pyswarm.manager.core.operations.nodes import remove_node
-from pyswarm.manager.core.operations.services import ReplicaCounts, service_counts
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.spec import GlobalJob, RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import (

@@ -10,7 +10,7 @@ from lib.examples import examples
 from lib.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
-from pyswarm.manager.core.operations.services import service_counts
+from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec

@@ -16,8 +16,8 @@ from pyswarm.engine.docker_json.read_service import read_service
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.api.explain.verdicts import node_groups, remedies
 from pyswarm.manager.core.ca.renewal import certified_role
+from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.operations.cluster_images import check_all_nodes_support, push_image
-from pyswarm.manager.core.operations.services import service_counts
 from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.features.usage.samples import EvaluationTime, why_node_is_missing
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied

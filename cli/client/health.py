@@ -1,0 +1,25 @@
+"""Assess listed services on the client, with the managers' rule. Managers up to 0.4.0 report no health."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.cli.records import ServiceRow, TaskList
+from pyswarm.common.rules.health import assess
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.states import NodeState
+
+
+def with_health(rows: Sequence[ServiceRow], task_list: TaskList, *, now: float) -> list[ServiceRow]:
+    """Fill in the `health` that rows lack. `task_list` has all tasks of their services."""
+    tasks: defaultdict[str, list[Task]] = defaultdict(list)
+    for task in task_list.tasks:
+        tasks[task.service_id].append(task)
+    lost = {id for id, node in task_list.nodes.items() if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED)}
+
+    def assessed(row: ServiceRow) -> ServiceRow:
+        assessment = assess(row.service, tasks[row.service.id], desired=row.desired, lost_node_ids=lost, now=now)
+        return replace(row, health=assessment.health, assessed_at=now)
+
+    return [assessed(row) if row.health is None else row for row in rows]

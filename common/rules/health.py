@@ -1,0 +1,250 @@
+"""The one assessment of a service: starting, serving, degraded, crash loop, down or completed, why, and since when.
+
+Pure. The managers apply it to their snapshot (manager/core/health) and report the result. A client applies it to listed
+tasks if its managers are too old to. slot_health.py judges each slot, and has the thresholds.
+"""
+
+from collections import defaultdict
+from collections.abc import Container, Generator, Iterable, Mapping, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.served_ports import PortCheck, describe_unserved
+from pyswarm.common.rules.slot_health import PAUSED_UPDATES, STABLE_SECONDS, SlotHealth, assess_slot
+from pyswarm.common.rules.task_waits import wait_reason
+from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
+from pyswarm.proto.model.objects import JobStatus, Service, Task
+from pyswarm.proto.model.states import JobState, TaskState, UpdateState
+
+FAILURE_WINDOW_SECONDS: Final = 15 * 60
+FAILURES_MAX: Final = 3
+"""A service with more failures than this within the window is unstable, even while all its replicas serve."""
+
+_TASKS_PER_STEP: Final = 2_000
+_SLOTS_PER_STEP: Final = 100
+"""Each takes about a millisecond."""
+
+_ACTIVE_UPDATES: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+_AGE: Final = attrgetter("attempt", "created_at", "id")
+"""Clients get no `attempt`, and order a slot's tasks by their creation times."""
+
+_SLOT_MESSAGES: Final[Mapping[HealthReason, str]] = {
+    HealthReason.KEEPS_EXITING: "exiting soon after each start",
+    HealthReason.GIVEN_UP: "ended and not restarted",
+    HealthReason.UPDATE_PAUSED: "waiting for a paused update",
+    HealthReason.UNSCHEDULABLE: "without a suitable node",
+    HealthReason.START_OVERDUE: "overdue to start",
+    HealthReason.RESTARTING: "restarting",
+    HealthReason.NODE_LOST: "being replaced after the loss of a node",
+    HealthReason.NOT_READY: "not ready",
+    HealthReason.PORT_NOT_SERVED: "not serving a port",
+    HealthReason.STARTING: "starting",
+}
+"""What is wrong with a slot, the worst first."""
+
+_RANKS: Final = {reason: rank for rank, reason in enumerate(_SLOT_MESSAGES)}
+
+
+class Assessment(Struct, frozen=True):
+    """A service's health, and the facts behind it.
+
+    `slots` leaves out the steady slots, whose only live task serves and has run for `STABLE_SECONDS`. `steady` has
+    these tasks. `failed` are the failed tasks of any version and age, and `recent_failures` those of the current
+    version and run within `FAILURE_WINDOW_SECONDS`.
+    """
+
+    health: ServiceHealth
+    slots: Sequence[SlotHealth]
+    steady: Sequence[Task]
+    failed: Sequence[Task]
+    recent_failures: Sequence[Task]
+
+    @property
+    def is_restarting(self) -> bool:
+        """Whether a task has ended by itself, and its replacement has yet to prove stable."""
+        reasons = (HealthReason.RESTARTING, HealthReason.RESTARTED, HealthReason.KEEPS_EXITING)
+        return any(slot.reason in reasons or (slot.restarts.exits and _is_starting(slot)) for slot in self.slots)
+
+
+def assess(
+    service: Service, tasks: Iterable[Task], *, desired: int, lost_node_ids: Container[str], now: float
+) -> Assessment:
+    """`tasks` are all tasks of the service, in any order. `desired` is the number that `service ls` shows."""
+    steps = assess_in_steps(service, tasks, desired=desired, lost_node_ids=lost_node_ids, now=now)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            assessment: Assessment = end.value
+            return assessment
+
+
+def assess_in_steps(
+    service: Service, tasks: Iterable[Task], *, desired: int, lost_node_ids: Container[str], now: float
+) -> Generator[None, None, Assessment]:
+    """Like `assess`, but yield about once a millisecond, for callers on an event loop."""
+    ports, iteration = PortCheck(service), service.job_status.iteration
+    running, remove, stable_before = TaskState.RUNNING, TaskState.REMOVE, now - STABLE_SECONDS
+    steady: dict[int | str, Task] = {}
+    others: defaultdict[int | str, list[Task]] = defaultdict(list)
+    failed: list[Task] = []
+    remaining = iter(tasks)
+    while batch := list(islice(remaining, _TASKS_PER_STEP)):
+        for task in batch:
+            status, key = task.status, task.slot or task.node_id
+            # Nearly all tasks of a large service are steady, and cost only this test.
+            if (
+                status.state is running is task.desired_state
+                and 0 < status.running_at <= stable_before
+                and not (status.is_shut or key in steady or task.node_id in lost_node_ids)
+                and not (ports.targets and ports.unserved(task))
+            ):
+                steady[key] = task
+                continue
+            if status.state > running and status.state.is_failure:
+                failed.append(task)
+            if task.desired_state < remove and task.job_iteration == iteration:
+                others[key].append(task)
+        yield
+    slots = []
+    for count, (key, members) in enumerate(others.items(), start=1):
+        has_live_task = any(task.is_live for task in members)
+        if has_live_task and key in steady:
+            members.append(steady.pop(key))
+        # A global service does not miss the task of a lost node.
+        if has_live_task or not (key in steady or (isinstance(key, str) and key in lost_node_ids)):
+            slots.append(assess_slot(service, sorted(members, key=_AGE), ports, lost_node_ids=lost_node_ids, now=now))
+        if count % _SLOTS_PER_STEP == 0:
+            yield
+    recent = [task for task in failed if _is_recent_failure(service, task, now)]
+    facts = Assessment(ServiceHealth(), slots, list(steady.values()), failed, recent)
+    return replace(facts, health=_service_health(service, facts, desired, ports))
+
+
+def last_ended_run(service: Service) -> JobStatus | None:
+    """Return the newest run that is not active, or None if there is none or the history limits have removed it."""
+    runs, iteration = {run.iteration: run for run in (*service.runs, service.job_status)}, service.job_status.iteration
+    while (run := runs.get(iteration)) is not None and run.is_active:
+        iteration -= 1
+    return run if iteration else None
+
+
+def exit_cause(task: Task) -> str:
+    return task_error(task) or ("task: exited with status 0" if task.state is TaskState.COMPLETE else task.stop_why)
+
+
+def _service_health(service: Service, facts: Assessment, desired: int, ports: PortCheck) -> ServiceHealth:
+    serving = len(facts.steady) + sum(slot.is_serving for slot in facts.slots)
+    # A job's desired count already leaves out its completed slots.
+    slots = [slot for slot in facts.slots if not (service.spec.mode.is_job and slot.state is HealthState.COMPLETED)]
+    missing = max(0, desired - len(facts.steady) - sum(slot.is_filled for slot in slots))
+    # An empty slot is no problem if the service has enough others, as while it is scaled down.
+    troubled = [slot for slot in slots if slot.reason in _RANKS and (missing or slot.is_filled)]
+    if service.hold is not None:
+        state = HealthState.DOWN if service.hold.remedy else HealthState.STARTING
+        reason = HealthReason.BLOCKED if service.hold.remedy else HealthReason.HELD
+        health = ServiceHealth(state, reason, "it waits for other services", service.hold.why, "", service.created_at)
+    elif service.spec.mode.is_job:
+        health = _job_health(service, troubled, serving, ports)
+    elif desired == 0 and service.spec.mode.is_per_node:
+        message = "no available node matches it"
+        health = ServiceHealth(HealthState.DOWN, HealthReason.NO_MATCHING_NODE, message, since=service.updated_at)
+    elif desired == 0:
+        message = "it is scaled to 0"
+        health = ServiceHealth(HealthState.COMPLETED, HealthReason.SCALED_TO_ZERO, message, since=service.updated_at)
+    elif troubled:
+        health = _troubled_health(troubled, serving, desired, ports)
+    elif missing:
+        message = f"{_replicas(missing, desired)} starting"
+        health = ServiceHealth(HealthState.STARTING, HealthReason.STARTING, message, since=service.updated_at)
+    else:
+        health = _complete_health(service, facts, serving)
+    is_updating = service.update_status.state in _ACTIVE_UPDATES
+    if is_updating and health.reason in (HealthReason.STARTING, HealthReason.READY):
+        health = replace(health, reason=HealthReason.UPDATING, message=f"it is being updated, and {health.message}")
+    return replace(health, serving=serving, missing=missing)
+
+
+def _troubled_health(troubled: Sequence[SlotHealth], serving: int, desired: int, ports: PortCheck) -> ServiceHealth:
+    """The worst slot gives the reason. A service is only starting as long as nothing has gone wrong."""
+    worst = min(troubled, key=lambda slot: (_is_starting(slot), _RANKS[slot.reason], slot.since, slot.task.id))
+    if worst.state is HealthState.CRASH_LOOP:
+        state = HealthState.CRASH_LOOP
+    elif _is_starting(worst) and worst.reason not in (HealthReason.RESTARTING, HealthReason.NODE_LOST):
+        state = HealthState.STARTING
+    else:
+        state = HealthState.DEGRADED if serving else HealthState.DOWN
+    since = max(slot.since for slot in troubled) if state is HealthState.DOWN else worst.since
+    count = sum(slot.reason is worst.reason for slot in troubled)
+    message = f"{_replicas(count, desired)} {_SLOT_MESSAGES[worst.reason]}"
+    cause, task = _slot_cause(worst, ports)
+    return ServiceHealth(state, worst.reason, message, cause, task.id, since)
+
+
+def _slot_cause(slot: SlotHealth, ports: PortCheck) -> tuple[str, Task]:
+    task = slot.task
+    if slot.reason is HealthReason.PORT_NOT_SERVED and task.status.listeners and (unserved := ports.unserved(task)):
+        return describe_unserved(unserved, task.status.listeners), task
+    if slot.restarts.exits and not (task.is_live and task.status.err):
+        return exit_cause(slot.restarts.exits[0]), slot.restarts.exits[0]
+    return (task.status.err or wait_reason(task) if task.is_live else exit_cause(task)), task
+
+
+def _complete_health(service: Service, facts: Assessment, serving: int) -> ServiceHealth:
+    """Return the health of a service that misses nothing."""
+    since = max([*(slot.since for slot in facts.slots), *map(attrgetter("status.running_at"), facts.steady)])
+    if not serving:
+        if any(slot.reason is HealthReason.SCHEDULED for slot in facts.slots):
+            message = "it exited with status 0, and runs again after its restart delay"
+            return ServiceHealth(HealthState.COMPLETED, HealthReason.SCHEDULED, message, since=since)
+        return ServiceHealth(HealthState.COMPLETED, HealthReason.EXITED, "it exited with status 0", since=since)
+    message = "1 replica serves" if serving == 1 else f"{serving} replicas serve"
+    health = ServiceHealth(HealthState.SERVING, HealthReason.READY, message, since=since)
+    if service.update_status.state in PAUSED_UPDATES:
+        message += ", but its update is paused"
+        return replace(health, reason=HealthReason.UPDATE_PAUSED, message=message, cause=service.update_status.message)
+    if len(facts.recent_failures) > FAILURES_MAX:
+        last = max(facts.recent_failures, key=attrgetter("status.timestamp", "id"))
+        message += f", but {len(facts.recent_failures)} tasks have failed in 15 minutes"
+        return replace(health, reason=HealthReason.UNSTABLE, message=message, cause=task_error(last), task_id=last.id)
+    if any(slot.reason is HealthReason.RESTARTED for slot in facts.slots):
+        return replace(health, reason=HealthReason.RESTARTED, message=f"{message}, after a recent restart")
+    return health
+
+
+def _job_health(service: Service, troubled: Sequence[SlotHealth], serving: int, ports: PortCheck) -> ServiceHealth:
+    """A job is judged by its current run or, between the runs of a schedule, by its last one."""
+    run, schedule = service.job_status, service.spec.schedule
+    if schedule is not None and not run.is_active:
+        run = last_ended_run(service) or JobStatus(ended_at=service.created_at)
+        if schedule.suspended or run.state is not JobState.FAILED:
+            message = "its schedule is suspended" if schedule.suspended else "it waits for its next run"
+            return ServiceHealth(HealthState.COMPLETED, HealthReason.SCHEDULED, message, since=run.ended_at)
+    if run.state is JobState.FAILED:
+        return ServiceHealth(HealthState.DOWN, HealthReason.JOB_FAILED, "its run failed", run.message, "", run.ended_at)
+    if run.state is JobState.COMPLETE:
+        return ServiceHealth(HealthState.COMPLETED, HealthReason.EXITED, "its run has completed", since=run.ended_at)
+    # While tasks run, the others may only be waiting for the capacity that these will free.
+    troubled = [slot for slot in troubled if slot.restarts.exits or not serving]
+    if troubled:
+        return _troubled_health(troubled, serving, len(troubled) + serving, ports)
+    state = HealthState.SERVING if serving else HealthState.STARTING
+    return ServiceHealth(state, HealthReason.JOB_RUNNING, "it is running", since=run.started_at or service.updated_at)
+
+
+def _is_starting(slot: SlotHealth) -> bool:
+    return slot.state is HealthState.STARTING
+
+
+def _is_recent_failure(service: Service, task: Task, now: float) -> bool:
+    is_current = (task.spec_version, task.job_iteration) == (service.spec_version, service.job_status.iteration)
+    return is_current and task.status.timestamp > now - FAILURE_WINDOW_SECONDS
+
+
+def _replicas(count: int, desired: int) -> str:
+    return "its task is" if desired == 1 else f"{count} of its {desired} replicas {'is' if count == 1 else 'are'}"

@@ -1,0 +1,205 @@
+"""Assess one slot of a service from its tasks (pure). health.py combines the slots into the service's state.
+
+These are the only thresholds for "crash loop", "stable again" and "takes too long to start". A caller may wait longer
+before it acts on a state, but does not judge tasks by itself.
+"""
+
+from collections.abc import Container, Sequence
+from typing import Final
+
+from msgspec import Struct
+
+from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, PortCheck
+from pyswarm.common.rules.task_waits import waits_for_volume_operation
+from pyswarm.proto.model.health import HealthReason, HealthState
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.states import RestartCondition, TaskState, UpdateState
+
+STABLE_SECONDS: Final = 60.0
+"""A task that ends sooner has crashed, and one that has run for this long ends its slot's crash loop."""
+
+CRASH_LOOP_EXITS: Final = 2
+"""This many crashes in a row are a crash loop."""
+
+PENDING_SECONDS: Final = 15.0
+"""A task that has had no node for this long fits nowhere."""
+
+STARTING_SECONDS: Final = 300.0
+"""Any other task is overdue if it is not ready after this long."""
+
+PAUSED_UPDATES: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+_ENDED_UPDATES: Final = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+
+
+class Restarts(Struct, frozen=True, gc=False):
+    """The tasks of one version that ended by themselves, in a row, up to a slot's newest task.
+
+    `exits` are those that the task history still has, newest first. `crashes` counts how many of the newest ran for
+    less than `STABLE_SECONDS`. `is_minimum` means that the history does not reach further back.
+    """
+
+    exits: tuple[Task, ...] = ()
+    crashes: int = 0
+    is_minimum: bool = False
+
+
+class SlotHealth(Struct, frozen=True, gc=False):
+    """`task` is the slot's newest live task or, without one, its last task.
+
+    A STARTING slot can be expected to serve without help, and a DOWN one cannot. A DEGRADED one serves only some of its
+    ports. `is_serving` means that a task of the slot takes requests now, and `is_filled` that the slot is not missing:
+    it has completed, or has a ready task that is not part of a crash loop. Both may be due to a task older than `task`.
+    `lost_node_id` is the lost node on which the slot last had a task, unless it has been given another node since.
+    """
+
+    state: HealthState
+    reason: HealthReason
+    since: float
+    task: Task
+    restarts: Restarts
+    is_serving: bool = False
+    is_filled: bool = False
+    lost_node_id: str = ""
+
+
+def assess_slot(
+    service: Service, tasks: Sequence[Task], ports: PortCheck, *, lost_node_ids: Container[str], now: float
+) -> SlotHealth:
+    """`tasks` are those of one slot, oldest first."""
+    live = [task for task in tasks if task.is_live]
+    task = live[-1] if live else tasks[-1]
+    restarts = restarts_before(service, tasks, task)
+    ready = [t for t in live if is_ready(t) and t.node_id not in lost_node_ids]
+    node_id = next((t.node_id for t in reversed(tasks) if t.node_id), "")
+    if not live and (final := _final_state(service, task)) is not None:
+        state, reason = final
+        since = task.status.timestamp
+    elif is_crash_looping(task, restarts, now=now):
+        state, reason = HealthState.CRASH_LOOP, HealthReason.KEEPS_EXITING
+        since = restarts.exits[-1].status.timestamp
+        ready_before = [t for t in ready if t is not task]
+        is_serving = any(map(ports.serves_any, ready))
+        return SlotHealth(state, reason, since, task, restarts, is_serving, is_filled=bool(ready_before))
+    elif ready:
+        state, reason, since = _ready_state(ready, restarts, ports, now)
+    else:
+        state, reason, since = _waiting_state(service, tasks, task, restarts, lost_node_ids, now)
+    return SlotHealth(
+        state,
+        reason,
+        since,
+        task,
+        restarts,
+        is_serving=any(map(ports.serves_any, ready)),
+        is_filled=bool(ready) or state is HealthState.COMPLETED,
+        lost_node_id=node_id if node_id and node_id in lost_node_ids else "",
+    )
+
+
+def is_ready(task: Task) -> bool:
+    """Whether a task runs, is wanted and passes its readiness check, and so gets new connections."""
+    return task.status.state is TaskState.RUNNING and task.is_wanted and not task.status.is_shut
+
+
+def stable_at(task: Task) -> float:
+    """Return when a running task will have run for `STABLE_SECONDS`."""
+    return _running_since(task) + STABLE_SECONDS
+
+
+def is_crash_looping(task: Task, restarts: Restarts, *, now: float) -> bool:
+    is_stable = task.state is TaskState.RUNNING and now >= stable_at(task)
+    return restarts.crashes >= CRASH_LOOP_EXITS and not is_stable
+
+
+def restarts_before(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
+    """Return the exits that led to `task`, which is one of a slot's `tasks`, including its own if it has ended."""
+    exits: list[Task] = []
+    oldest, is_exhausted = task, True
+    for earlier in reversed(tasks[: tasks.index(task) + 1]):
+        if earlier.status.node_condition or (earlier is task and task.is_live):
+            continue  # a task that failed because of its node says nothing about the service
+        is_same_run = (earlier.spec_version, earlier.job_iteration) == (task.spec_version, task.job_iteration)
+        if not (is_same_run and _was_unplanned_exit(service, earlier)):
+            is_exhausted = False
+            break
+        exits.append(oldest := earlier)
+    crashes = next((index for index, exit in enumerate(exits) if _ran_stably(exit)), len(exits))
+    # A short task history drops earlier exits, but only the replacement of an exited task has a start delay.
+    follows_exit = is_exhausted and oldest is tasks[0] and oldest.start_after > oldest.created_at > 0
+    crashes += follows_exit and crashes == len(exits) and not _is_periodic(service)
+    return Restarts(tuple(exits), crashes, is_minimum=is_exhausted and (follows_exit or oldest.attempt > 0))
+
+
+def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReason] | None:
+    """Return the state of a slot without a live task, or None if it is about to get one."""
+    update = service.update_status.state
+    if last.spec_version != service.spec_version and update not in _ENDED_UPDATES and not service.spec.mode.is_job:
+        return (HealthState.DOWN, HealthReason.UPDATE_PAUSED) if update in PAUSED_UPDATES else None
+    if last.state is TaskState.COMPLETE and not _restarts_after_success(service):
+        return HealthState.COMPLETED, HealthReason.EXITED
+    # The orchestrator gives up a task and creates its replacement in one step. A job's run records its own failure.
+    if last.is_wanted or service.spec.mode.is_job:
+        return None
+    return HealthState.DOWN, HealthReason.GIVEN_UP
+
+
+def _ready_state(
+    ready: Sequence[Task], restarts: Restarts, ports: PortCheck, now: float
+) -> tuple[HealthState, HealthReason, float]:
+    task = next((task for task in ready if not ports.unserved(task)), ready[0])
+    since = _running_since(task)
+    if not ports.unserved(task):
+        has_restarted = (restarts.exits or restarts.crashes) and now < stable_at(task)
+        return HealthState.SERVING, HealthReason.RESTARTED if has_restarted else HealthReason.READY, since
+    if now - since < PORT_WAIT_SECONDS:
+        return HealthState.STARTING, HealthReason.PORT_NOT_SERVED, since
+    return HealthState.DEGRADED if ports.serves_any(task) else HealthState.DOWN, HealthReason.PORT_NOT_SERVED, since
+
+
+def _waiting_state(
+    service: Service, tasks: Sequence[Task], task: Task, restarts: Restarts, lost_node_ids: Container[str], now: float
+) -> tuple[HealthState, HealthReason, float]:
+    """Return the state of a slot that has no ready task, and is neither given up nor in a crash loop."""
+    previous = tasks[-2] if len(tasks) > 1 and task is tasks[-1] else task
+    since = task.created_at if task.state < TaskState.RUNNING else task.status.timestamp
+    waited_seconds = now - max(since, task.start_after)
+    if task.state is TaskState.RUNNING and task.status.is_shut:
+        state = HealthState.STARTING if waited_seconds < STARTING_SECONDS else HealthState.DOWN
+        return state, HealthReason.NOT_READY, max(since, task.updated_at)
+    if previous.state is TaskState.COMPLETE and _is_periodic(service) and now < task.start_after:
+        return HealthState.COMPLETED, HealthReason.SCHEDULED, previous.status.timestamp
+    since = restarts.exits[0].status.timestamp if restarts.exits else since
+    if task.state <= TaskState.PENDING and waited_seconds >= PENDING_SECONDS and not waits_for_volume_operation(task):
+        return HealthState.DOWN, HealthReason.UNSCHEDULABLE, since
+    if waited_seconds >= STARTING_SECONDS:
+        return HealthState.DOWN, HealthReason.START_OVERDUE, since
+    if restarts.exits or restarts.crashes:
+        return HealthState.STARTING, HealthReason.RESTARTING, since
+    if previous.node_id and previous.node_id in lost_node_ids and not previous.state.is_terminal:
+        return HealthState.STARTING, HealthReason.NODE_LOST, since
+    return HealthState.STARTING, HealthReason.STARTING, since
+
+
+def _was_unplanned_exit(service: Service, task: Task) -> bool:
+    """A program that should keep running, but exits with status 0, is restarted like one that fails."""
+    if task.state is TaskState.COMPLETE:
+        return _restarts_after_success(service) and not _is_periodic(service)
+    return task.state.is_failure
+
+
+def _restarts_after_success(service: Service) -> bool:
+    condition = service.spec.task_template.restart_policy.condition
+    return condition in (RestartCondition.ANY, RestartCondition.UNSET) and not service.spec.mode.is_job
+
+
+def _is_periodic(service: Service) -> bool:
+    """Whether the service imitates a scheduled job, with a restart delay such as `24h`."""
+    return service.spec.task_template.restart_policy.delay_seconds > STABLE_SECONDS
+
+
+def _ran_stably(task: Task) -> bool:
+    return bool(task.status.running_at) and task.status.timestamp - task.status.running_at >= STABLE_SECONDS
+
+
+def _running_since(task: Task) -> float:
+    return task.status.running_at or task.status.timestamp

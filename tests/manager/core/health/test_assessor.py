@@ -1,0 +1,232 @@
+"""The assessment of services whose tasks the real orchestrator has created."""
+
+import pytest
+from lib.builders import a_service_spec
+from lib.world import World
+from msgspec.structs import replace
+
+from pyswarm.common.rules.health import assess
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.health.counts import service_counts
+from pyswarm.manager.store.changes import Update
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.model.health import ServiceHealth
+from pyswarm.proto.model.objects import Listeners, Task
+from pyswarm.proto.model.spec import CronSchedule, Dependency, PortConfig, ReplicatedJob, RestartPolicy, UpdateConfig
+from pyswarm.proto.model.states import FailureAction, RestartCondition, StartCondition, UpdateOrder
+from pyswarm.proto.v1 import types_pb2
+
+IMAGE = "registry.lab:5000/web:1"
+NEVER = RestartPolicy(RestartCondition.NONE)
+
+
+def health(world: World, name: str = "web") -> ServiceHealth:
+    return Assessor(world.snapshot, now=world.clock.now()).assess(world.service(name)).health
+
+
+def verdict(world: World, name: str = "web") -> tuple[str, str, int, int]:
+    result = health(world, name)
+    return result.state, result.reason, result.serving, result.missing
+
+
+def running(**of_spec: object) -> World:
+    world = World()
+    world.create(a_service_spec(**of_spec))
+    world.run_for(1)
+    return world
+
+
+def set_status(world: World, task: Task, **fields: object) -> None:
+    world.apply([Update(replace(task, status=replace(task.status, **fields)))])
+
+
+def test_a_new_service_starts_and_then_serves_since_its_last_task_ran() -> None:
+    world = World()
+    world.create(a_service_spec(replicas=2))
+    assert verdict(world) == ("starting", "starting", 0, 2)
+    world.run_for(1)
+    since = max(task.status.running_at for task in world.running("web"))
+    young = health(world)
+    world.run_for(600)
+    assert health(world) == young == ServiceHealth("serving", "ready", "2 replicas serve", since=since, serving=2)
+
+
+@pytest.mark.parametrize(("replicas", "state"), [(1, "down"), (3, "degraded")])
+def test_one_crash_is_a_problem_only_until_the_replacement_runs(replicas: int, state: str) -> None:
+    world = running(replicas=replicas)
+    crashed, crashed_at = world.running("web")[0], world.clock.now()
+    world.fail(crashed)
+    world.run_for(1)
+    assert verdict(world) == (state, "restarting", replicas - 1, 1)
+    assert (health(world).since, health(world).task_id) == (crashed_at, crashed.id)
+    world.run_for(10)
+    assert verdict(world) == ("serving", "restarted", replicas, 0)
+    world.run_for(60)
+    assert verdict(world) == ("serving", "ready", replicas, 0)
+
+
+@pytest.mark.parametrize("history_limit", [1, 5, -1])
+def test_a_crash_loop_lasts_until_a_task_has_run_for_a_minute(history_limit: int) -> None:
+    world = World()
+    cluster = world.snapshot.cluster
+    world.apply([Update(replace(cluster, spec=replace(cluster.spec, task_history_retention_limit=history_limit)))])
+    world.crash_after[IMAGE] = 10
+    world.create(a_service_spec())
+    world.run_for(30)
+    for _ in range(40):
+        assert (health(world).state, health(world).missing) == ("crash loop", 1)
+        world.run_for(7)
+    assert health(world).text == "its task is exiting soon after each start: task: non-zero exit (2)"
+    world.crash_after.clear()
+    world.run_for(125)
+    assert health(world).state == "serving"
+
+
+def test_crashes_that_are_minutes_apart_make_a_service_unstable() -> None:
+    world = World()
+    world.crash_after[IMAGE] = 120
+    world.create(a_service_spec())
+    world.run_for(4 * 125 + 90)
+    assert verdict(world) == ("serving", "unstable", 1, 0)
+    assert health(world).is_problem
+
+
+@pytest.mark.parametrize("condition", [RestartCondition.NONE, RestartCondition.ON_FAILURE])
+@pytest.mark.parametrize("is_global", [False, True])
+def test_a_service_that_is_not_restarted_after_status_0_has_completed(
+    condition: RestartCondition, is_global: bool
+) -> None:
+    world = running(restart=RestartPolicy(condition), is_global=is_global)
+    for task in world.running("web"):
+        world.end(task)
+    assert verdict(world) == ("completed", "exited", 0, 0)
+    world.run_for(3600)
+    assert verdict(world) == ("completed", "exited", 0, 0)
+
+
+def test_a_service_with_a_long_restart_delay_has_completed_between_its_runs() -> None:
+    world = running(restart=RestartPolicy(delay_seconds=3600))
+    for _ in range(3):
+        world.end(world.running("web")[0])
+        world.run_for(1800)
+        assert verdict(world) == ("completed", "scheduled", 0, 0)
+        world.run_for(1805)
+        assert verdict(world) == ("serving", "ready", 1, 0)
+
+
+def test_a_failure_that_is_not_restarted_is_final() -> None:
+    world = running(restart=NEVER)
+    world.fail(world.running("web")[0])
+    world.run_for(1)
+    assert verdict(world) == ("down", "given-up", 0, 1)
+
+
+def test_a_service_without_replicas_is_no_problem_but_a_global_one_without_nodes_is() -> None:
+    assert verdict(running(replicas=0)) == ("completed", "scaled-to-zero", 0, 0)
+    assert verdict(running(is_global=True, constraints=("node.labels.a==b",))) == ("down", "no-matching-node", 0, 0)
+
+
+def test_a_task_gets_15_seconds_to_find_a_node_and_5_minutes_to_start() -> None:
+    unplaced, unwell = running(constraints=("node.labels.a==b",)), World()
+    unwell.unwell.add(IMAGE)
+    unwell.create(a_service_spec())
+    unwell.run_for(290)
+    assert verdict(unplaced) == verdict(unwell) == ("starting", "starting", 0, 1)
+    unplaced.run_for(15)
+    unwell.run_for(15)
+    assert verdict(unplaced) == ("down", "unschedulable", 0, 1)
+    assert "no suitable node" in health(unplaced).cause
+    assert verdict(unwell) == ("down", "start-overdue", 0, 1)
+
+
+def test_a_lost_node_degrades_a_replicated_service_but_not_a_global_one() -> None:
+    world = running(replicas=3)
+    world.create(a_service_spec("agent", is_global=True))
+    world.run_for(100)
+    world.kill("n1")
+    for _ in range(2):
+        assert verdict(world) == ("degraded", "node-lost", 2, 1)
+        assert verdict(world, "agent") == ("serving", "ready", 2, 0)
+        world.round()
+    world.run_for(1)
+    assert verdict(world) == ("serving", "ready", 3, 0)
+
+
+def test_a_held_service_is_starting_until_its_dependency_is_given_up() -> None:
+    world = running(name="step", restart=NEVER)
+    world.create(a_service_spec(depends_on=(Dependency("step", StartCondition.COMPLETED),)))
+    world.run_for(600)
+    assert verdict(world) == ("starting", "held", 0, 1)
+    world.fail(world.running("step")[0])
+    world.run_for(1)
+    assert verdict(world) == ("down", "blocked", 0, 1)
+
+
+def test_an_update_is_no_problem_while_its_tasks_start() -> None:
+    world = running(replicas=3)
+    world.update(a_service_spec(replicas=3, image="registry.lab:5000/web:2"))
+    verdicts = set()
+    world.after_round.append(lambda _: verdicts.add(verdict(world)[:2]))
+    world.run_for(60)
+    assert verdicts == {("starting", "updating"), ("serving", "updating"), ("serving", "ready")}
+
+
+def test_a_failed_start_first_update_leaves_the_service_serving() -> None:
+    update = UpdateConfig(order=UpdateOrder.START_FIRST, failure_action=FailureAction.PAUSE)
+    world = running(update=update)
+    world.broken.add("registry.lab:5000/web:2")
+    world.update(a_service_spec(update=update, image="registry.lab:5000/web:2"))
+    world.run_for(100)
+    assert verdict(world) == ("serving", "update-paused", 1, 0)
+
+
+def test_a_task_that_fails_its_readiness_check_does_not_serve() -> None:
+    world = running(replicas=2)
+    world.run_for(600)
+    set_status(world, world.running("web")[0], is_shut=True)
+    assert verdict(world) == ("degraded", "not-ready", 1, 1)
+
+
+def test_a_task_gets_a_minute_to_open_its_port() -> None:
+    world = running(ports=(PortConfig(target_port=8000, published_port=80),))
+    set_status(world, world.running("web")[0], listeners=Listeners((80,)))
+    assert verdict(world) == ("starting", "port-not-served", 0, 0)
+    world.run_for(60)
+    assert verdict(world) == ("down", "port-not-served", 0, 0)
+    assert health(world).cause == "nothing listens on 8000; the task listens on 80"
+
+
+def test_a_job_runs_and_then_completes_or_fails() -> None:
+    world = running(job=ReplicatedJob(total_completions=4, max_concurrent=2))
+    assert verdict(world) == ("serving", "job-running", 2, 0)
+    world.run_for(60)
+    assert verdict(world) == ("completed", "exited", 0, 0)
+    world.broken.add(IMAGE)
+    world.create(a_service_spec("retried", job=ReplicatedJob(total_completions=1)))
+    world.create(a_service_spec("failed", job=ReplicatedJob(total_completions=1), restart=NEVER))
+    world.run_for(60)
+    assert verdict(world, "retried")[:2] == ("crash loop", "keeps-exiting")
+    assert verdict(world, "failed")[:2] == ("down", "job-failed")
+
+
+def test_a_scheduled_job_is_judged_by_its_last_run() -> None:
+    world = running(job=ReplicatedJob(total_completions=1), schedule=CronSchedule("0 * * * *"), restart=NEVER)
+    assert verdict(world) == ("completed", "scheduled", 0, 0)
+    world.broken.add(IMAGE)
+    world.run_for(3660)
+    assert verdict(world) == ("down", "job-failed", 0, 0)
+    world.broken.clear()
+    world.run_for(3600)
+    assert verdict(world) == ("completed", "scheduled", 0, 0)
+
+
+def test_a_client_of_older_managers_comes_to_the_same_result_from_listed_tasks() -> None:
+    world = World()
+    world.crash_after[IMAGE] = 10
+    service = world.create(a_service_spec(replicas=2))
+    for _ in range(30):
+        world.run_for(4)
+        listed = [from_message(to_message(task, types_pb2.Task), Task) for task in reversed(world.tasks("web"))]
+        desired = service_counts(world.snapshot, service).desired
+        result = assess(world.service("web"), listed, desired=desired, lost_node_ids=(), now=world.clock.now())
+        assert result.health == health(world)
