@@ -127,9 +127,9 @@ class ManagerDaemon:
         self._store = Store(clock=self._clock, audit=audit_logs.replicated)
         self._auditor = Auditor(store=self._store, logs=audit_logs, clock=self._clock, node_id=config.node_id)
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
-        self._counters = ManagerCounters(self._store)
-        self._pools = PoolReports()
         self._failure_log = FailureLog(self._clock)
+        self._counters = ManagerCounters(self._store, self._failure_log)
+        self._pools = PoolReports()
         self._dispatcher: Dispatcher | None = None
         self._autoscaler: Autoscaler | None = None
         self._engine: RaftEngine | None = None
@@ -157,7 +157,7 @@ class ManagerDaemon:
                 group.create_task(trim_heap_when_idle(), name="memory")
                 group.create_task(self._stop_if_duplicate(), name="duplicate-check")
                 group.create_task(self._clock_monitor.run(engine), name="clock-monitor")
-                group.create_task(self._counters.run(engine, self._failure_log), name="metrics")
+                group.create_task(self._counters.run(engine), name="metrics")
                 if self._config.join_remote:
                     await self._admission.join(self._member, self._certificate_source)
                 writer = Writer(

@@ -1,10 +1,13 @@
-"""Run the notification loops while a destination exists. Until then, their code is not imported."""
+"""Run the notification loops while a destination exists."""
 
 from pathlib import Path
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.manager.core.leader.failures import LoopFailures
+from pyswarm.manager.features.alerts.detection import detect_problems
+from pyswarm.manager.features.alerts.leaderless import LeaderlessNotifier
+from pyswarm.manager.features.alerts.notifier import Notifier
 from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
@@ -22,9 +25,6 @@ async def drive_notifications(sources: AlertSources, writer: Writer, entropy: En
     while True:
         if not store.view.count("incident"):  # an earlier leader may have left some to remove
             await _until_destination_exists(store)
-        from pyswarm.manager.features.alerts.detection import detect_problems
-        from pyswarm.manager.features.alerts.notifier import Notifier
-
         notifier = Notifier(
             store=store,
             writer=writer,
@@ -44,8 +44,6 @@ async def report_lost_leader(store: Store, consensus: Consensus, clock: Clock, d
     """Run on every manager, until cancelled. `directory` holds the manager's state."""
     while True:
         await _until_destination_exists(store)
-        from pyswarm.manager.features.alerts.leaderless import LeaderlessNotifier
-
         await LeaderlessNotifier(store=store, consensus=consensus, clock=clock, directory=directory).run()
 
 

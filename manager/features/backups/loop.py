@@ -7,6 +7,8 @@ from typing import Final
 
 from pyswarm.common.clock import RECHECK_SECONDS, Clock
 from pyswarm.manager.core.leader.failures import LoopFailures
+from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to
+from pyswarm.manager.features.backups.targets import backup_delay_seconds, cluster_backup_due_at
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -42,9 +44,6 @@ async def back_up_cluster(store: Store, writer: Writer, clock: Clock, failures: 
 
 async def _follow(store: Store, writer: Writer, clock: Clock, failures: LoopFailures) -> None:
     """Make backups as they become due. Returns when the last target is removed."""
-    from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to
-    from pyswarm.manager.features.backups.targets import backup_delay_seconds, cluster_backup_due_at
-
     snapshot, commits = store.view_and_watch(_KINDS)
     # When a backup is requested for each target, on the monotonic clock.
     requested = {target.id: clock.monotonic() + TAKEOVER_DELAY_SECONDS for target in snapshot.all(BackupTarget)}

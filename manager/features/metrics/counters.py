@@ -30,8 +30,9 @@ _LEADER_CHANGE_TIMES_MAX: Final = 16
 
 
 class ManagerCounters:
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, failure_log: FailureLog) -> None:
         self._store = store
+        self.failure_log = failure_log
         self.requests: Counter[int] = Counter(dict.fromkeys((0, *ERROR_STATUSES), 0))
         """By gRPC status number. The listeners' auth interceptors increment it."""
         self.outcomes = Outcomes()
@@ -39,12 +40,12 @@ class ManagerCounters:
         self._leader_changes = 0
         self._leader_change_times: deque[float] = deque(maxlen=_LEADER_CHANGE_TIMES_MAX)
 
-    async def run(self, engine: RaftEngine, failure_log: FailureLog) -> None:
+    async def run(self, engine: RaftEngine) -> None:
         """Count until cancelled."""
 
         async def count_term(_term: int, _after_outage: bool) -> None:
             self.outcomes = Outcomes()
-            await run_loops([Loop("metrics", lambda _: self._count_outcomes())], failure_log)
+            await run_loops([Loop("metrics", lambda _: self._count_outcomes())], self.failure_log)
 
         await during_leadership(self._count_leaders(engine.watch_leadership()), count_term)
 

@@ -1,16 +1,18 @@
 """The leader's loop for rolling reboots: commit what planner.py decides.
 
-Until an operation or a window is stored, it only waits for one, and the planner is not imported.
+Until an operation or a window is stored, it only waits for one.
 """
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.core.leader.steps import Tenure, log_decision
+from pyswarm.manager.features.reboots.checks import ClusterHealth, cluster_health
+from pyswarm.manager.features.reboots.planner import plan_reboots
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.raft.status import MemberReport
@@ -19,23 +21,18 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.reboots import REBOOTS_ID, Reboots, RebootState
 
-if TYPE_CHECKING:
-    from pyswarm.manager.features.reboots.checks import ClusterHealth
-
 POLL_SECONDS: Final = 1.0
 """A running operation depends on Raft's progress and on pool reports, which are not in the store."""
 
 WINDOW_POLL_SECONDS: Final = 30.0
 
-HealthReader = Callable[[Snapshot], "ClusterHealth"]
+HealthReader = Callable[[Snapshot], ClusterHealth]
 
 
 def health_reader(
     consensus: Consensus, report: Callable[[], MemberReport], pools: PoolReports, clock: Clock
 ) -> HealthReader:
-    def read(snapshot: Snapshot) -> "ClusterHealth":
-        from pyswarm.manager.features.reboots.checks import cluster_health
-
+    def read(snapshot: Snapshot) -> ClusterHealth:
         node_ids = {member.raft_id: member.node_id for member in consensus.members()}
         return cluster_health(snapshot, report(), node_ids, pools, now=clock.now())
 
@@ -66,8 +63,6 @@ class RebootLoop:
             if not is_running and reboots.window is None:
                 await self._store.wait_for_change(snapshot.version, ["reboots"])
                 continue
-            from pyswarm.manager.features.reboots.planner import plan_reboots
-
             decided_at, since = self._clock.monotonic(), self._tenure.since()
             plan, hands_over = await asyncio.to_thread(
                 plan_reboots,

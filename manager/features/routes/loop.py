@@ -1,6 +1,6 @@
 """The leader's two loops for routes: one commits what proxy_plan.py decides, the other manages certificates.
 
-Until a cluster has had a route, they only wait for the proxy's network, and their code is not imported.
+Until a cluster has had a route, they only wait for the proxy's network.
 """
 
 import asyncio
@@ -12,8 +12,12 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.core.leader.runner import Loop
+from pyswarm.manager.features.routes.certificates.loop import manage_certificates
+from pyswarm.manager.features.routes.handover import pending_handovers
 from pyswarm.manager.features.routes.network import attached_services
+from pyswarm.manager.features.routes.proxy_plan import ProxyPlan, plan_proxy
 from pyswarm.manager.features.routes.table import all_routes, has_routes
+from pyswarm.manager.features.routes.task_pools import is_sticky, seconds_until_stable
 from pyswarm.manager.store.kinds import YES, Kind
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Selector, Store
@@ -33,8 +37,6 @@ PAUSE_SECONDS: Final = 0.25
 def route_loops(store: Store, writer: Writer, clock: Clock, entropy: Entropy) -> list[Loop]:
     async def certificates(failures: LoopFailures) -> None:
         await _until_used(store)
-        from pyswarm.manager.features.routes.certificates.loop import manage_certificates
-
         await manage_certificates(store, writer, clock, entropy, failures)
 
     return [Loop("routes", partial(maintain_proxy, store, writer, clock, entropy)), Loop("certificates", certificates)]
@@ -53,8 +55,6 @@ async def maintain_proxy(store: Store, writer: Writer, clock: Clock, entropy: En
 
 async def reconcile_proxy(store: Store, writer: Writer, entropy: Entropy, *, now: float) -> bool:
     """Decide once and write the plan. Return whether the proxy's service was written."""
-    from pyswarm.manager.features.routes.proxy_plan import ProxyPlan, plan_proxy
-
     snapshot = store.view
     # Parsing the keys of 1,000 hosts is too slow for the event loop, and for the lock below.
     plan = await asyncio.to_thread(plan_proxy, snapshot, new_id=entropy.new_id, now=now)
@@ -74,8 +74,6 @@ async def reconcile_proxy(store: Store, writer: Writer, entropy: Entropy, *, now
 
 
 async def _until_changed(store: Store, snapshot: Snapshot, *, now: float) -> None:
-    from pyswarm.manager.features.routes.task_pools import seconds_until_stable
-
     kinds: tuple[Kind, ...] = ("proxy", "certificate", "secret", "node") if has_routes(snapshot) else ()
     selectors = await asyncio.to_thread(_selectors, snapshot)
     timeout_seconds = await asyncio.to_thread(seconds_until_stable, snapshot, now=now)
@@ -84,9 +82,6 @@ async def _until_changed(store: Store, snapshot: Snapshot, *, now: float) -> Non
 
 def _selectors(snapshot: Snapshot) -> tuple[Selector, ...]:
     """Select the services on the proxy's network, and their tasks only for a sticky route or a handover."""
-    from pyswarm.manager.features.routes.handover import pending_handovers
-    from pyswarm.manager.features.routes.task_pools import is_sticky
-
     awaited = {service.id for h in pending_handovers(snapshot).values() for service in (h.previous, h.successor)}
     sticky = {service.id for route, service in all_routes(snapshot) if is_sticky(route)}
     unrouted = (service for service in attached_services(snapshot) if not service.spec.endpoint_spec.routes)

@@ -13,7 +13,19 @@ from pyswarm.common.clock import Clock, JumpDetector
 from pyswarm.common.entropy import Entropy
 from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.core.leader.steps import Tenure, commit
+from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
+from pyswarm.manager.features.volumes.cluster.housekeeping import maintain_volume
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
+from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
+from pyswarm.manager.features.volumes.provisioning import plan_provisioning
+from pyswarm.manager.features.volumes.schedule import plan_schedule
+from pyswarm.manager.features.volumes.transitions import (
+    advance,
+    clean_up_volume,
+    prune_operations,
+    unfinished_operations,
+)
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
@@ -55,8 +67,6 @@ class VolumeLoop:
 
     async def _run_once(self) -> float:
         """Commit the decisions that are due, and return the seconds until the next check."""
-        from pyswarm.manager.features.volumes.transitions import advance, unfinished_operations
-
         clock = self._clock
         if self._jumps.has_jumped():
             self._pools.reset(now=clock.now())
@@ -76,9 +86,6 @@ class VolumeLoop:
 
     async def _place(self) -> float:
         """Start the creation and the automatic moves of cluster volumes."""
-        from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
-        from pyswarm.manager.features.volumes.provisioning import plan_provisioning
-
         inputs: dict[str, Any] = {
             "new_id": self._entropy.new_id,
             "available_bytes": self._pools.available_bytes(),
@@ -91,12 +98,6 @@ class VolumeLoop:
         return min(delay_seconds, self._moves_at - self._clock.monotonic())
 
     def _housekeeping(self, snapshot: Snapshot) -> Iterator[tuple[_Decide, Kind | None, str]]:
-        from pyswarm.manager.features.volumes.cluster.housekeeping import maintain_volume
-        from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
-        from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
-        from pyswarm.manager.features.volumes.schedule import plan_schedule
-        from pyswarm.manager.features.volumes.transitions import clean_up_volume, prune_operations
-
         yield partial(plan_schedule, new_id=self._entropy.new_id), None, ""
         yield partial(plan_snapshots, new_id=self._entropy.new_id), None, ""
         yield partial(prune_operations), None, ""

@@ -18,7 +18,7 @@ from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.core.leader.runner import Loop, run_loops
-from pyswarm.manager.features.volumes import loop, schedule, transitions
+from pyswarm.manager.features.volumes import loop, transitions
 from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.jobs import jobs_on
@@ -104,7 +104,7 @@ async def leading() -> AsyncIterator[Leader]:
 async def test_the_loop_decides_nothing_until_there_is_a_volume(monkeypatch: pytest.MonkeyPatch):
     calls: list[object] = []
     monkeypatch.setattr(loop, "HOUSEKEEPING_SECONDS", 0.0)
-    monkeypatch.setattr(schedule, "plan_schedule", lambda snapshot, **_: calls.append(snapshot) or Plan())
+    monkeypatch.setattr(loop, "plan_schedule", lambda snapshot, **_: calls.append(snapshot) or Plan())
     async with leading() as leader:
         for number in range(20):
             await leader.writer.write([Create(replace(a_node(f"n{number}"), version=0))])
@@ -145,7 +145,7 @@ async def test_an_error_about_one_volume_ends_neither_the_loop_nor_other_operati
             return Plan((Create(ManagedVolume("huge", name="x" * 2**24)),))
         raise KeyError(operation_id)
 
-    monkeypatch.setattr(transitions, "advance", faulty)
+    monkeypatch.setattr(loop, "advance", faulty)
     async with leading() as leader:
         await leader.start_move("bad")
         await leader.start_move("pg")
