@@ -53,7 +53,6 @@ from pyswarm.manager.config import ManagerConfig, join_host_port
 from pyswarm.manager.core.ca.renewal import check_renewable
 from pyswarm.manager.core.ca.signer import Signer
 from pyswarm.manager.core.clock.cluster_clock import ClusterClock
-from pyswarm.manager.core.clock.monitor import ClockMonitor
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.identity_guard import DuplicateFilter
 from pyswarm.manager.core.leader.dead_nodes import remove_dead_nodes
@@ -74,6 +73,7 @@ from pyswarm.manager.features.volumes.loop import VolumeLoop
 from pyswarm.manager.member.admission import Admission
 from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate
+from pyswarm.manager.member.clock_monitor import ClockMonitor
 from pyswarm.manager.member.corruption_check import CorruptionChecker
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.member.leaders_ca import LeaderCAClient

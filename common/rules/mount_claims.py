@@ -1,7 +1,7 @@
 """Which storage a task's mounts write, and when one writer must wait for another (pure).
 
-The scheduler (`manager/core/scheduler/writers.py`), the agent (`worker/agent/tasks/writer_guard.py`) and the warnings
-(`manager/api/explain/volume_warnings.py`) all apply this one rule.
+The scheduler (`manager/core/scheduler/mounts/writers.py`), the agent (`worker/agent/tasks/writer_guard.py`) and the
+warnings (`manager/api/explain/volume_warnings.py`) all apply this one rule.
 """
 
 import posixpath

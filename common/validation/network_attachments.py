@@ -1,6 +1,6 @@
 """Validate the network attachments of a service, or of a manually connected container (pure).
 
-The managers check whether the networks exist (manager/core/operations/network_references.py).
+The managers check whether the networks exist (manager/core/references/networks.py).
 """
 
 import re

@@ -1,7 +1,7 @@
 """Encode large responses in batches, yielding to the event loop so that heartbeats and other calls are not delayed."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from time import thread_time
 from typing import TypeVar
@@ -17,14 +17,6 @@ TIME_SLICE_SECONDS = 0.01
 """CPU time after which a long response yields. On a busy leader each yield costs 40 ms, so yielding after every hundred
 objects would delay a list of 5,000 nodes by two seconds.
 """
-
-
-async def in_batches(objects: Iterable[T], *, at_once: int = BATCH_SIZE) -> AsyncIterator[T]:
-    """Yield `objects`, letting other tasks run on the event loop after every `at_once` of them."""
-    for number, item in enumerate(objects, start=1):
-        yield item
-        if number % at_once == 0:
-            await asyncio.sleep(0)
 
 
 async def encode_in_batches(base: Message, *encoded: Iterable[bytes], **fields: Iterable[Message]) -> bytes:

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from pyswarm.common.rpc.identity import current_user, is_in_call
 from pyswarm.manager.api.access.checks import authorize
+from pyswarm.manager.api.access.managed_objects import check_callers_changes
 from pyswarm.manager.api.access.rights import Rights, rights_of
 from pyswarm.manager.api.access.view import EventFilter, view_of
-from pyswarm.manager.features.routes.ownership import check_callers_changes
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit

@@ -22,9 +22,9 @@ from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_networks, one_network
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.operations.attachments import connect, connect_standalone, disconnect, disconnect_standalone
-from pyswarm.manager.core.operations.network_references import awaits_upgrade, check_networks_supported
 from pyswarm.manager.core.operations.network_removal import is_used, prune_networks, remove_network
 from pyswarm.manager.core.operations.networks import create_network
+from pyswarm.manager.core.references.networks import awaits_upgrade, check_networks_supported
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot

@@ -10,9 +10,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.manager.member.corruption_check import checkpoints_of
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.status import MemberReport, RaftRole, group_status
+from pyswarm.manager.store.checkpoints import Checkpoint
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import SwarmError
@@ -102,3 +102,10 @@ class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
     def _hostname(self, node_id: str) -> str:
         node = self._store.view.node(node_id)
         return node.description.hostname if node is not None else ""
+
+
+async def checkpoints_of(store: Store) -> tuple[Checkpoint, ...]:
+    """Return the store's checkpoints, yielding to the event loop while the digests are computed."""
+    while store.prepare_checkpoints():  # noqa: ASYNC110 - each iteration does work; this is not polling
+        await asyncio.sleep(0)
+    return store.checkpoints()

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.retry import run_periodically
+from pyswarm.manager.api.raft_status import checkpoints_of
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store.checkpoints import Checkpoint, find_disagreement
 from pyswarm.manager.store.store import Store
@@ -78,10 +79,3 @@ class CorruptionChecker:
         except (SwarmError, TimeoutError) as error:
             log.info("state not compared", node=member.node_id, reason=str(error) or "no answer in time")
             return ()
-
-
-async def checkpoints_of(store: Store) -> tuple[Checkpoint, ...]:
-    """Return the store's checkpoints, yielding to the event loop while the digests are computed."""
-    while store.prepare_checkpoints():  # noqa: ASYNC110 - each iteration does work; this is not polling
-        await asyncio.sleep(0)
-    return store.checkpoints()

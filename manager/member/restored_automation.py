@@ -5,9 +5,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from pyswarm.manager.core.tasks.node_reboots import current_operation
 from pyswarm.manager.features.alerts.destinations import pause_destinations
 from pyswarm.manager.features.reboots.requests import cancel, set_window
-from pyswarm.manager.features.reboots.state import current_operation
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.notifications import Destination

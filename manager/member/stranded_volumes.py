@@ -4,13 +4,13 @@ from typing import Any
 
 from pyswarm.common.stored_paths import is_directory
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.scheduler.volume_locations import (
+from pyswarm.manager.core.volumes.locations import (
     is_pinned_to_data,
     local_volumes,
     reattach_command,
     volumes_of,
 )
-from pyswarm.manager.core.scheduler.volume_relocation import data_node
+from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import VolumeHome
 from pyswarm.proto.paths import NodePaths

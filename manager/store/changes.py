@@ -4,6 +4,7 @@ Each change names the version that it was based on, which is checked again when 
 entry fails, none of its changes takes effect, and the writer learns which object conflicted.
 """
 
+from collections.abc import Callable
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -11,6 +12,10 @@ from msgspec.structs import replace
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.strict import Struct
+
+NewId = Callable[[], str]
+"""Generates the ids of new tasks."""
+
 
 Stored = TypeVar("Stored", bound=Object)
 

@@ -733,7 +733,7 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     hidden_from_workers: bool = False
     """Whether services, tasks and nodes are hidden from workers (manager/api/discovery.py)."""
     remove_down_nodes_after_seconds: float = 0.0
-    """How long a node may be down before it is removed; 0 means never (orchestrator/moves/node_departures.py)."""
+    """How long a node may be down before it is removed; 0 means never (operations/dead_nodes.py)."""
     labels: Mapping[str, str] = {}
     without_effect: Mapping[str, str] = {}
     """Docker settings stored only so that its clients can read them back: JSON by path, as "Raft.ElectionTick"."""

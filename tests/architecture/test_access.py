@@ -72,7 +72,7 @@ def test_a_method_declares_which_users_may_call_it(method: MethodDescriptor) -> 
 def test_a_viewer_may_call_only_read_only_methods() -> None:
     others = {name for name, rule in rules().items() if rule.user is UserRole.VIEWER and not rule.only_looks}
     # The first writes only the audit log. The second reads, but has never been marked so. The third lets a viewer
-    # only list processes (manager/api/relay/permissions.py).
+    # only list processes (manager/api/access/relay.py).
     assert others <= {
         "/pyswarm.v1.Audit/RecordEngineRequest",
         "/pyswarm.v1.Control/Events",

@@ -18,12 +18,12 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.pem_files import certificate_to_pem
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.core.ca.root import new_key, self_signed_root
+from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.alerts.detection import detect_problems
 from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.manager.features.metrics.figures import fill_cluster_metrics
 from pyswarm.manager.features.metrics.outcomes import Outcomes
 from pyswarm.manager.features.metrics.servicer import ca_metrics
-from pyswarm.manager.features.routes.ownership import proxy_service
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
 from pyswarm.manager.features.routes.servicer import RoutesServicer
 from pyswarm.manager.features.usage.summary import NodeSummary

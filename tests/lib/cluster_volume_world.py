@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, TASK_FEATURES, VOLUME_JOBS
 from pyswarm.manager.api.explain.explanation import explain_service
-from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     find_cluster_volume,
     with_cluster,
     with_next_epoch,
 )
+from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
 from pyswarm.manager.features.volumes.provisioning import plan_provisioning
 from pyswarm.manager.features.volumes.sets import relocated, tasks_using
 from pyswarm.manager.store.changes import Change, Update

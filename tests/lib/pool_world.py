@@ -18,7 +18,8 @@ from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.api.explain.events import cluster_events
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
 from pyswarm.manager.core.operations.nodes import remove_node
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.core.volumes.cluster_state import cluster_of
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
 from pyswarm.manager.features.volumes.cluster.housekeeping import maintain_volume
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
@@ -26,7 +27,6 @@ from pyswarm.manager.features.volumes.cluster.reconcile import apply_report
 from pyswarm.manager.features.volumes.cluster.requests import one_cluster_volume
 from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
 from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
-from pyswarm.manager.features.volumes.cluster.state import cluster_of
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
 from pyswarm.manager.features.volumes.jobs import jobs_on
 from pyswarm.manager.features.volumes.lookup import one_volume

@@ -7,10 +7,10 @@ from lib.cluster_volume_world import ClusterVolumeWorld
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import REBOOTS
+from pyswarm.manager.core.tasks.node_reboots import reboot_request
 from pyswarm.manager.features.reboots import requests
 from pyswarm.manager.features.reboots.checks import ClusterHealth
 from pyswarm.manager.features.reboots.planner import plan_reboots
-from pyswarm.manager.features.reboots.state import reboot_request
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase, Reboots, RebootState

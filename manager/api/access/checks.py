@@ -6,10 +6,11 @@ Root and admins pass them all.
 from collections.abc import Iterable, Sequence
 
 from pyswarm.common.specs.refusals import Refusal, raise_refusals
+from pyswarm.manager.api.access.managed_objects import dns_secret_names
 from pyswarm.manager.api.access.requests import Spec, request_refusals
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.writes import PlanCheck
-from pyswarm.manager.features.routes.ownership import check_unmanaged, dns_secret_names
+from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Secret

@@ -13,7 +13,7 @@ from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Labelled
 from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.api.access.writes import PlanCheck
-from pyswarm.manager.core.operations.secrets import newest_config, newest_secret
+from pyswarm.manager.core.references.payloads import newest_config, newest_secret
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkSpec

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.api.access import redaction
 from pyswarm.manager.api.access.scope import Labelled, Scope
-from pyswarm.manager.features.routes.writes import with_requested_specs
+from pyswarm.manager.core.references.proxy_network import with_requested_specs
 from pyswarm.manager.hidden_names import name_filter
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.object_union import Object

@@ -21,13 +21,13 @@ from pyswarm.manager.api.access.rights import Rights, storable_as_sent
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.access.volumes import VolumeRules
 from pyswarm.manager.core.allocator.network_usage import may_still_run
-from pyswarm.manager.core.operations.network_references import find_network
-from pyswarm.manager.core.operations.secrets import Payload, newest_config, newest_secret
 from pyswarm.manager.core.operations.services import IN_PROGRESS
 from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Dependent, Need, Referent, spec_of_revision
 from pyswarm.manager.core.ownership.volume_names import volumes_used
-from pyswarm.manager.features.routes.network import PROXY_NETWORK
+from pyswarm.manager.core.references.networks import find_network
+from pyswarm.manager.core.references.payloads import Payload, newest_config, newest_secret
+from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
 from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Service, Stack

@@ -16,12 +16,11 @@ from pyswarm.manager.api.access.networks import network_refusals
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Labelled, is_reserved_stack, stack_of
 from pyswarm.manager.api.access.services import ServiceRules
-from pyswarm.manager.core.operations.cluster_volumes import named_mounts
-from pyswarm.manager.core.operations.secrets import Payload
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
-from pyswarm.manager.core.scheduler.cluster_users import is_created
-from pyswarm.manager.features.routes.ownership import is_managed
-from pyswarm.manager.features.volumes.stack_volumes import only_copies
+from pyswarm.manager.core.references.payloads import Payload
+from pyswarm.manager.core.tasks.managed_objects import is_managed
+from pyswarm.manager.core.volumes.cluster_users import is_created, named_mounts
+from pyswarm.manager.core.volumes.copies import only_copies
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot

@@ -10,8 +10,8 @@ from google.protobuf.message_factory import GetMessageClass
 
 from pyswarm.common.audit_record import Operation
 from pyswarm.common.values.object_name import is_object_name
+from pyswarm.manager.api.access.relay import audit_action_of
 from pyswarm.manager.api.audit.operations import ENGINE_PREFIX, action_of, name_of, shorten
-from pyswarm.manager.api.relay.permissions import audit_action_of
 from pyswarm.manager.store.kinds import KINDS_BY_NAME
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.v1 import audit_pb2, control_pb2, relay_pb2

@@ -17,15 +17,11 @@ from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import Rotation, prune_payloads, rotate_payload, versions_of
-from pyswarm.manager.core.operations.secrets import (
-    create_payload,
-    newest_config,
-    newest_secret,
-    relabel_payload,
-)
+from pyswarm.manager.core.operations.secrets import create_payload, relabel_payload
+from pyswarm.manager.core.references.payloads import newest_config, newest_secret
+from pyswarm.manager.core.references.proxy_network import proxy_settings
 from pyswarm.manager.features.routes.certificates.job_process import check_credentials
 from pyswarm.manager.features.routes.certificates.jobs import DnsCredentials
-from pyswarm.manager.features.routes.table import proxy_settings
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.gather import Decide, IndependentCreation

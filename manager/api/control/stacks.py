@@ -14,6 +14,7 @@ from pyswarm.common.specs.newer_fields import check_keeps_route_options
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, check_stack_request
+from pyswarm.manager.api.access.managed_objects import check_callers_changes
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import check_new_stack
 from pyswarm.manager.api.caller import caller_rights
@@ -21,7 +22,6 @@ from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
-from pyswarm.manager.core.operations.secrets import newest_secret
 from pyswarm.manager.core.operations.stack_history import check_unchanged_since
 from pyswarm.manager.core.operations.stacks import (
     DeployOptions,
@@ -32,11 +32,11 @@ from pyswarm.manager.core.operations.stacks import (
     rollback_stack,
 )
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
+from pyswarm.manager.core.references.payloads import newest_secret
+from pyswarm.manager.core.references.proxy_network import as_requested
 from pyswarm.manager.features.routes.option_guards import lost_protection_warnings
-from pyswarm.manager.features.routes.ownership import check_callers_changes
 from pyswarm.manager.features.routes.protection import protection_warnings
 from pyswarm.manager.features.routes.settings import certificate_notices
-from pyswarm.manager.features.routes.writes import as_requested
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -29,9 +29,9 @@ from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.selection import one_service
 from pyswarm.manager.core.operations import services
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
-from pyswarm.manager.features.routes.writes import as_requested
+from pyswarm.manager.core.references.proxy_network import as_requested
 from pyswarm.manager.store.batch import EntryTooLarge
-from pyswarm.manager.store.changes import Delete, Expect, Plan
+from pyswarm.manager.store.changes import Delete, Expect, NewId, Plan
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.gather import Decide, gather
@@ -44,8 +44,6 @@ from pyswarm.proto.model.objects import AsSent, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
-
-NewId = Callable[[], str]
 
 
 class WriteMethods:

@@ -10,19 +10,19 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX, volume_node_groups
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
-from pyswarm.manager.core.scheduler.cluster_placement import ClusterPlacement, VolumeWait
-from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_of, failed_operations, is_created
+from pyswarm.manager.core.scheduler.mounts.cluster_placement import ClusterPlacement, VolumeWait
+from pyswarm.manager.core.scheduler.mounts.holds import hold_of
+from pyswarm.manager.core.scheduler.mounts.placement import VolumeNode
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.volume_holds import hold_of
-from pyswarm.manager.core.scheduler.volume_locations import NAMES_MAX
-from pyswarm.manager.core.scheduler.volume_placement import VolumeNode
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_of, failed_operations, is_created
+from pyswarm.manager.core.volumes.data_sources import is_unusable, recovery_steps
+from pyswarm.manager.core.volumes.locations import NAMES_MAX
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.volumes.automatic_moves import move_reason, plan_automatic_moves
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
-from pyswarm.manager.features.volumes.data_sources import is_unusable, recovery_steps
 from pyswarm.manager.features.volumes.provisioning import plan_provisioning
-from pyswarm.manager.features.volumes.records import record_for
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.hidden_names import mask_volume_error
 from pyswarm.manager.store.changes import Change, Create, Update

@@ -46,13 +46,13 @@ from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling
 from pyswarm.manager.core.orchestrator.slots import slot_key, slots_of
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
-from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.volume_locations import name_list
 from pyswarm.manager.core.tasks.conditions import is_node_fault
 from pyswarm.manager.core.tasks.names import service_name_of, task_name
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import is_drained
+from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
+from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.features.autoscaling.decision import AutoscaleStatus
 from pyswarm.manager.features.autoscaling.explanation import autoscaling_of_service
 from pyswarm.manager.store.changes import Delete

@@ -6,13 +6,13 @@ from functools import cached_property
 from pyswarm.common.rules.host_data import movable_host_paths
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX
 from pyswarm.manager.core.scheduler.filters import READY, refusal
-from pyswarm.manager.core.scheduler.host_data import HostData, HostDataLocations
+from pyswarm.manager.core.scheduler.mounts.placement import unready_state
 from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.volume_locations import name_list
-from pyswarm.manager.core.scheduler.volume_placement import unready_state
-from pyswarm.manager.core.scheduler.volume_relocation import data_node
-from pyswarm.manager.features.volumes.copies import name_of_node
+from pyswarm.manager.core.volumes.copies import name_of_node
+from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
+from pyswarm.manager.core.volumes.locations import name_list
+from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service
 from pyswarm.proto.model.spec import ServiceSpec

@@ -9,8 +9,8 @@ from functools import cache
 from pyswarm.common.rules.agent_features import SERVED_PORTS, predates
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.served_ports import published_tcp_ports, routed_ports
-from pyswarm.manager.core.scheduler.volume_locations import name_list
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
+from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.spec import ServiceSpec, containers_of

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from pyswarm.manager.features.reboots.state import current_operation
+from pyswarm.manager.core.tasks.node_reboots import current_operation
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reboots import RebootOperation, RebootPhase, Reboots, RebootState

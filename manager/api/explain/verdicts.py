@@ -35,10 +35,10 @@ from pyswarm.manager.core.scheduler.filters import (
     network_refusal,
     privileges_refusal,
 )
+from pyswarm.manager.core.scheduler.mounts.single_node import single_node_remedy
+from pyswarm.manager.core.scheduler.mounts.writers import exclusive_mount_remedy
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.single_node import single_node_remedy
-from pyswarm.manager.core.scheduler.writers import exclusive_mount_remedy
 from pyswarm.manager.core.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.core.tasks.node_support import CLUSTER_IMAGES, is_fixed_by_upgrade
 from pyswarm.manager.core.tasks.placement import is_lost

@@ -10,9 +10,8 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.task_waits import lost_volumes, waits_for_volume_operation
 from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies
-from pyswarm.manager.core.scheduler.volume_holds import start_holds
-from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations
-from pyswarm.manager.core.scheduler.volume_placement import (
+from pyswarm.manager.core.scheduler.mounts.holds import start_holds
+from pyswarm.manager.core.scheduler.mounts.placement import (
     Destination,
     VolumeNode,
     awaited_destination,
@@ -21,8 +20,9 @@ from pyswarm.manager.core.scheduler.volume_placement import (
     move_command,
 )
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.data_sources import recovery_steps
-from pyswarm.manager.features.volumes.records import record_for
+from pyswarm.manager.core.volumes.data_sources import recovery_steps
+from pyswarm.manager.core.volumes.locations import VolumeLocations
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
 

@@ -25,15 +25,7 @@ from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
 from pyswarm.manager.api.explain.anonymous_volumes import anonymous_volume_warnings
 from pyswarm.manager.api.explain.host_data import HostPathWarnings
 from pyswarm.manager.api.explain.volume_waits import split_remedies, volume_recovery_steps
-from pyswarm.manager.core.scheduler.single_node import VolumeGroups, groups_of
-from pyswarm.manager.core.scheduler.volume_locations import (
-    Evidence,
-    VolumeLocations,
-    local_volumes,
-    name_list,
-    volumes_of,
-)
-from pyswarm.manager.core.scheduler.volume_placement import (
+from pyswarm.manager.core.scheduler.mounts.placement import (
     Destination,
     VolumeNode,
     destination_of,
@@ -42,8 +34,16 @@ from pyswarm.manager.core.scheduler.volume_placement import (
     last_tasks_by_slot,
     locations_text,
 )
+from pyswarm.manager.core.scheduler.mounts.single_node import VolumeGroups, groups_of
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.locations import (
+    Evidence,
+    VolumeLocations,
+    local_volumes,
+    name_list,
+    volumes_of,
+)
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Service
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of

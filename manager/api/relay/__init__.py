@@ -6,7 +6,6 @@ streams.py      one stream's state, and the table of open streams with its limit
 budget.py       the token bucket that bounds the CPU time spent on relaying (pure)
 authorizer.py   the leader's side: resolve, check, record, and invite the node
 targets.py      resolves a target to a task (pure)
-permissions.py  who may do what in a task, and the audit action (pure)
 images.py       the leader's side of a build or load: check it, locate base images, store the result
 build_nodes.py  chooses the node for a build or load (pure)
 """

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.rules.container_choice import check_container_name
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.api.access.relay import audit_action_of, check_permitted, rule_of_request
 from pyswarm.manager.api.audit.operations import shorten
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.logs import LISTENING_SECONDS_MAX, LogBroker
-from pyswarm.manager.api.relay.permissions import audit_action_of, check_permitted, rule_of_request
 from pyswarm.manager.api.relay.targets import check_node_is_up, choose_task
 from pyswarm.manager.core.tasks.names import task_name
 from pyswarm.manager.raft.port import Consensus

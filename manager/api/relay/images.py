@@ -11,13 +11,13 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.dockerfile.flags import Platform, parse_platform
 from pyswarm.common.specs.refusals import raise_refusals
 from pyswarm.manager.api.access.images import is_foreign, owner_of, write_refusals
+from pyswarm.manager.api.access.relay import audit_action_of
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.images import list_response
 from pyswarm.manager.api.relay.build_nodes import choose_build_node
-from pyswarm.manager.api.relay.permissions import audit_action_of
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.image_watch import ImageWatch
 from pyswarm.manager.core.operations.cluster_images import BuildOrigin, current_image, images_named, name_of, push_image

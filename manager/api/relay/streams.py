@@ -13,7 +13,7 @@ from typing import Any, Final, Literal, TypeVar
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.exception_groups import first_error
 from pyswarm.common.rpc.identity import check_caller, current_caller, is_in_call
-from pyswarm.manager.api.relay.permissions import IMAGE_ACTIONS
+from pyswarm.manager.api.access.relay import IMAGE_ACTIONS
 from pyswarm.proto.errors import NotFound, ResourceExhausted, SwarmError, Unavailable
 from pyswarm.proto.v1 import relay_pb2 as pb
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from pyswarm.common.values.ports import is_chosen_by_node
-from pyswarm.manager.features.routes.ownership import is_managed
+from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.kinds import INGRESS

@@ -1,4 +1,4 @@
-"""A wall clock that jumps only when monitor.py tells it to."""
+"""A wall clock that jumps only when member/clock_monitor.py tells it to."""
 
 from pyswarm.common.clock import Clock, wall_offset
 from pyswarm.manager.core.clock.agreement import TOLERANCE_SECONDS

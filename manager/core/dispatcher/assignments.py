@@ -15,7 +15,7 @@ from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, encoded_jobs_on, relocated_volumes_on
 from pyswarm.manager.core.operations.registry_logins import logins_for
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
-from pyswarm.manager.core.scheduler.volume_locations import volumes_of
+from pyswarm.manager.core.volumes.locations import volumes_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.logins import Login

@@ -10,14 +10,14 @@ from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
-from pyswarm.manager.core.scheduler.volume_locations import (
+from pyswarm.manager.core.volumes.locations import (
     is_pinned_to_data,
     keeps_data,
     name_on_node,
     volume_location_id,
     written_directories,
 )
-from pyswarm.manager.core.scheduler.volume_relocation import data_node, relocation_of
+from pyswarm.manager.core.volumes.relocation import data_node, relocation_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.objects import Node, Service, VolumeHome

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.features.volumes.jobs import can_run_jobs, jobs_on
-from pyswarm.manager.features.volumes.sets import services_using
 from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -33,7 +33,7 @@ def arriving_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, Ser
     """Yield the images that a node pulls while cluster volumes move to it, each with a service that runs it."""
     for operation in snapshot.found_by(VolumeOperation, "node", node_id):
         if operation.images and operation.destination_node_id == node_id:
-            for service in services_using(snapshot, [part.name for part in operation.volumes], node_id):
+            for service in ClusterUsers(snapshot).services([part.name for part in operation.volumes]):
                 for image in images_of(service.spec.task_template):
                     if image in operation.images:
                         yield image, service

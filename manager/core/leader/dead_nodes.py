@@ -1,4 +1,4 @@
-"""Remove nodes that stay down, while this manager leads. orchestrator/moves/node_departures.py decides which."""
+"""Remove nodes that stay down, while this manager leads. operations/dead_nodes.py decides which."""
 
 import asyncio
 from functools import partial
@@ -6,7 +6,7 @@ from functools import partial
 from pyswarm.common.clock import Clock
 from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.core.leader.steps import Tenure, commit
-from pyswarm.manager.core.orchestrator.moves.node_departures import remove_if_dead
+from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 
 from pyswarm.manager.core.orchestrator.revalidate import affects_decisions
 from pyswarm.manager.core.orchestrator.steady_state import stays_steady
-from pyswarm.manager.core.scheduler.volume_relocation import is_relocation
 from pyswarm.manager.core.tasks.conditions import blocking_types
+from pyswarm.manager.core.volumes.relocation import is_relocation
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Event
 from pyswarm.proto.model.objects import Node, Revision, Scale, Service, Task, VolumeHome

@@ -16,8 +16,8 @@ from pyswarm.manager.core.scheduler.filters import has_same_reasons, refusal
 from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.refusals import requirements_key
-from pyswarm.manager.core.scheduler.volume_locations import follows_volumes
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
+from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.store.batch import CHANGES_PER_PART
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -14,8 +14,8 @@ from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.manager.core.allocator.network_usage import may_still_run, tasks_on
 from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Dependent, Need
-from pyswarm.manager.features.routes.ownership import MANAGED_REMEDY
-from pyswarm.manager.features.routes.table import has_routes
+from pyswarm.manager.core.references.proxy_network import has_routes
+from pyswarm.manager.core.tasks.managed_objects import MANAGED_REMEDY
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.kinds import KIND_OF, YES

@@ -10,9 +10,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator.subnets import SubnetAllocator
-from pyswarm.manager.core.operations.network_references import check_networks_supported
-from pyswarm.manager.core.orchestrator.slots import NewId
-from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.core.references.networks import check_networks_supported
+from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
 from pyswarm.manager.store.kinds import YES, name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound, Reason

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_on
-from pyswarm.manager.core.scheduler.volume_locations import name_list
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
-from pyswarm.manager.features.volumes.data_sources import recovery_remedy
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
+from pyswarm.manager.core.volumes.data_sources import recovery_remedy
+from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

@@ -6,10 +6,11 @@ a rollback would restore and what a task may still need.
 
 from collections.abc import Sequence
 
-from pyswarm.manager.core.operations.secrets import Payload, kind_of_payload
+from pyswarm.manager.core.operations.secrets import kind_of_payload
 from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Need
-from pyswarm.manager.features.routes.ownership import check_unmanaged, is_managed
+from pyswarm.manager.core.references.payloads import Payload
+from pyswarm.manager.core.tasks.managed_objects import check_unmanaged, is_managed
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.kinds import KIND_OF

@@ -11,19 +11,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.payload_removal import unused_versions
-from pyswarm.manager.core.operations.secrets import (
-    Payload,
-    config_versions,
-    kind_of_payload,
-    secret_versions,
-    version_number,
-    with_preconditions,
-)
+from pyswarm.manager.core.operations.secrets import kind_of_payload, with_preconditions
 from pyswarm.manager.core.operations.services import changed_service
-from pyswarm.manager.core.orchestrator.slots import NewId
-from pyswarm.manager.features.routes.ownership import check_unmanaged
-from pyswarm.manager.features.routes.writes import finish_routes
-from pyswarm.manager.store.changes import Change, Create, Delete, Plan
+from pyswarm.manager.core.references.payloads import Payload, config_versions, secret_versions, version_number
+from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
+from pyswarm.manager.features.routes.checks import finish_routes
+from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import VERSION_LABEL, VERSION_OF_LABEL, Config, Secret, Service

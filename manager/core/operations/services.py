@@ -14,18 +14,25 @@ from pyswarm.common.specs.image_mounts import service_without_seeds
 from pyswarm.common.specs.volume_options import CLUSTER
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
-from pyswarm.manager.core.operations.cluster_volumes import with_cluster_volumes
-from pyswarm.manager.core.operations.network_references import restore_removed_networks, with_networks
-from pyswarm.manager.core.operations.secrets import with_preconditions, with_references
-from pyswarm.manager.core.orchestrator.slots import NewId
+from pyswarm.manager.core.operations.secrets import with_preconditions
+from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
+from pyswarm.manager.core.references.networks import restore_removed_networks, with_networks
+from pyswarm.manager.core.references.payloads import with_references
+from pyswarm.manager.core.references.proxy_network import (
+    PROXY_NETWORK,
+    has_routes_after,
+    joins_proxy_network,
+    prepare_proxy_network,
+    with_proxy_network,
+    without_proxy_network,
+)
+from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
-from pyswarm.manager.features.routes.network import PROXY_NETWORK, without_proxy_network
-from pyswarm.manager.features.routes.ownership import check_unmanaged
-from pyswarm.manager.features.routes.table import has_routes_after
-from pyswarm.manager.features.routes.writes import finish_routes, prepare_proxy_network, with_proxy_network_kept
-from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.features.routes.checks import finish_routes
+from pyswarm.manager.features.volumes.cluster.service_writes import with_cluster_volumes
+from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence, Reason
@@ -121,6 +128,20 @@ def update_service(
     changed = changed_service(pending, service, spec, rollback=rollback, as_sent=_storable(snapshot, as_sent))
     changes = with_cluster_volumes(snapshot, finish_routes(snapshot, (*changed, *restored, *network)))
     return Plan(with_preconditions(snapshot, changes), why=f"service {spec.name} was updated")
+
+
+def with_proxy_network_kept(service: Service, spec: ServiceSpec) -> ServiceSpec:
+    """Keep a service on the proxy's network after its last route, until a later update replaces its tasks anyway.
+
+    The proxy sends it requests until the route's new service is ready (handover.py). `spec` is resolved.
+    """
+    if joins_proxy_network(spec) or PROXY_NETWORK not in service.spec.task_template.networks:
+        return spec
+    old, new = without_proxy_network(service.spec).task_template, spec.task_template
+    # Other networks or nodes may not allow the proxy's network.
+    can_stay = (old.networks, old.placement.constraints) == (new.networks, new.placement.constraints)
+    should_stay = service.spec.endpoint_spec.routes or with_in_place_files(old, new) == new
+    return with_proxy_network(spec) if can_stay and should_stay else spec
 
 
 def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:

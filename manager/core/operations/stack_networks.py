@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from pyswarm.manager.core.allocator.network_usage import present_networks
 from pyswarm.manager.core.operations.network_removal import current_use, describe_names, network_removal_changes
 from pyswarm.manager.core.operations.networks import NetworkStep, differing_fields, new_networks, with_config_network
-from pyswarm.manager.core.orchestrator.slots import NewId
-from pyswarm.manager.features.routes.writes import as_requested
+from pyswarm.manager.core.references.proxy_network import as_requested
+from pyswarm.manager.store.changes import NewId
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument

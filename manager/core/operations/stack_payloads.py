@@ -11,16 +11,9 @@ from msgspec import Struct
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy, is_kept_with_volumes
 from pyswarm.manager.core.operations.payload_removal import unused_versions
 from pyswarm.manager.core.operations.secret_rotation import next_version, versions_of
-from pyswarm.manager.core.operations.secrets import (
-    Payload,
-    kind_of_payload,
-    new_payload,
-    newest_payload,
-    version_number,
-    with_labels,
-)
-from pyswarm.manager.core.orchestrator.slots import NewId
-from pyswarm.manager.store.changes import Change, Create, Delete, Update
+from pyswarm.manager.core.operations.secrets import kind_of_payload, new_payload, newest_payload, with_labels
+from pyswarm.manager.core.references.payloads import Payload, version_number
+from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.model.objects import KEEP_WITH_VOLUMES_LABEL, STACK_LABEL, VERSION_LABEL, VERSION_OF_LABEL, Secret

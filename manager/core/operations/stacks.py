@@ -13,23 +13,17 @@ from msgspec.structs import replace
 from pyswarm.common.rules.platforms import admits_platform, has_same_images, reusable_platforms, with_platforms
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
-from pyswarm.manager.core.operations.cluster_volumes import cluster_volume_steps
-from pyswarm.manager.core.operations.network_references import with_networks
 from pyswarm.manager.core.operations.networks import NetworkStep
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import base_name
-from pyswarm.manager.core.operations.secrets import (
-    kind_of_payload,
-    payloads_of_stack,
-    with_preconditions,
-    with_references,
-)
+from pyswarm.manager.core.operations.secrets import kind_of_payload, payloads_of_stack, with_preconditions
 from pyswarm.manager.core.operations.services import (
     changed_service,
     check_immutable_fields,
     created_service,
     new_service,
     removed_service,
+    with_proxy_network_kept,
 )
 from pyswarm.manager.core.operations.stack_history import after_deploy, after_undo, with_retained, with_running_versions
 from pyswarm.manager.core.operations.stack_networks import (
@@ -45,14 +39,16 @@ from pyswarm.manager.core.operations.stack_payloads import (
     prune_replaced,
     restore_payloads,
 )
-from pyswarm.manager.core.orchestrator.slots import NewId
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
+from pyswarm.manager.core.references.networks import with_networks
+from pyswarm.manager.core.references.payloads import with_references
+from pyswarm.manager.core.references.proxy_network import has_routes_after, prepare_proxy_network, routed_services
 from pyswarm.manager.core.tasks.replica_count import desired_replicas, with_current_count
+from pyswarm.manager.features.routes.checks import finish_routes
 from pyswarm.manager.features.routes.option_guards import with_current_protection
-from pyswarm.manager.features.routes.table import has_routes_after, routed_services
-from pyswarm.manager.features.routes.writes import finish_routes, prepare_proxy_network, with_proxy_network_kept
+from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps
 from pyswarm.manager.hidden_names import mask_names
-from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound

@@ -14,9 +14,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.values.cron import last_run_time, next_run_time
 from pyswarm.manager.core.orchestrator.jobs import plan_run
-from pyswarm.manager.core.orchestrator.slots import NewId
 from pyswarm.manager.core.tasks.transitions import with_desired_state
-from pyswarm.manager.store.changes import Change, Plan, Update
+from pyswarm.manager.store.changes import Change, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import CronStatus, JobStatus, Service, Task
 from pyswarm.proto.model.spec import CronSchedule

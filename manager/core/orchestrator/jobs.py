@@ -17,14 +17,14 @@ from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.health.counts import completed_slots
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_after_node_loss
-from pyswarm.manager.core.orchestrator.slots import NewId, Slot, SlotKey, next_attempt, slots_of
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, next_attempt, slots_of
 from pyswarm.manager.core.orchestrator.updates.pending_revision import with_current_version
-from pyswarm.manager.core.scheduler.volume_holds import has_operations, stopping_hold
+from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import was_stopped_for_volume, was_withdrawn
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, reason_to_leave, satisfies
 from pyswarm.manager.core.tasks.transitions import with_desired_state
-from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus

@@ -35,7 +35,7 @@ from pyswarm.manager.core.orchestrator.restart import (
     retry_after_node_fault,
 )
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling, slot_being_removed
-from pyswarm.manager.core.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt, slot_key
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, SlotTable, next_attempt, slot_key
 from pyswarm.manager.core.orchestrator.start_order import apply_start_order
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.updates.connection_draining import (
@@ -64,14 +64,14 @@ from pyswarm.manager.core.orchestrator.updates.rolling_update import (
 )
 from pyswarm.manager.core.orchestrator.updates.start_first_capacity import StartFirstCapacity
 from pyswarm.manager.core.orchestrator.volume_records import record_volume_locations
-from pyswarm.manager.core.scheduler.volume_holds import has_operations, stopping_hold
-from pyswarm.manager.core.scheduler.volume_locations import is_pinned_to_data
+from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import blocks_replacement, is_drained, is_eligible, is_lost, reason_to_leave
 from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
 from pyswarm.manager.core.tasks.transitions import with_desired_state
-from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.core.volumes.locations import is_pinned_to_data
+from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Scale, Service, Task, TaskStatus

@@ -4,7 +4,7 @@ A slot is a replica's number, or the node's id for a global service. It outlives
 a new task into the same slot.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec import Struct
 
@@ -12,9 +12,6 @@ from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState
 
 SlotKey = int | str
-
-NewId = Callable[[], str]
-"""Generates the ids of new tasks."""
 
 
 class Slot(Struct, frozen=True):

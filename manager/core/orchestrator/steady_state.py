@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyswarm.common.rules.host_data import preferred_host_paths
-from pyswarm.manager.core.scheduler.volume_locations import follows_volumes
 from pyswarm.manager.core.tasks.placement import is_eligible
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
+from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import TaskState, UpdateState

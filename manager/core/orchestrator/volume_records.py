@@ -1,6 +1,6 @@
 """Record the volume location of each slot of a service, so that it outlives the task history (pure).
 
-The scheduler (`scheduler/volume_placement.py`) finds the location from the tasks that ran last, as long as there are
+The scheduler (`scheduler/mounts/placement.py`) finds the location from the tasks that ran last, as long as there are
 any. The history keeps only a few, and none of a removed service, so a redeployed stack finds its data through these
 records.
 """
@@ -11,15 +11,15 @@ from itertools import count, takewhile
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.manager.core.scheduler.host_data import HostDataLocations
-from pyswarm.manager.core.scheduler.volume_locations import (
+from pyswarm.manager.core.scheduler.mounts.placement import last_tasks_by_slot, own_volume_nodes
+from pyswarm.manager.core.volumes.host_data import HostDataLocations
+from pyswarm.manager.core.volumes.locations import (
     has_run,
     keeps_data,
     volume_location_id,
     volumes_of,
     written_directories,
 )
-from pyswarm.manager.core.scheduler.volume_placement import last_tasks_by_slot, own_volume_nodes
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

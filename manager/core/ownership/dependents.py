@@ -9,12 +9,12 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 
 from pyswarm.common.values.standalone_ids import is_standalone_id
-from pyswarm.manager.core.operations.secrets import Payload, newest_config, newest_secret
 from pyswarm.manager.core.ownership.references import HOLDERS, Dependent, Need, Reference, Referent, references_in
 from pyswarm.manager.core.ownership.volume_names import VolumeUse
+from pyswarm.manager.core.references.payloads import Payload, newest_config, newest_secret
+from pyswarm.manager.core.references.proxy_network import routed_services
+from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.routes.ownership import is_managed
-from pyswarm.manager.features.routes.table import routed_services
 from pyswarm.manager.store.kinds import YES, name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.object_union import Object

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
-from pyswarm.manager.core.scheduler.cluster_users import is_created
+from pyswarm.manager.core.volumes.cluster_users import is_created
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

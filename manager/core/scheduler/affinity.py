@@ -3,7 +3,7 @@
 Anti-affinity is symmetric: tasks that come later respect the anti-affinities of tasks already on a node. A service with
 an affinity for itself may start anywhere. A node without the topology label is in no topology domain. The filter runs
 only for services with affinities, and for those that other tasks' anti-affinities select. Exclusive mounts also depend
-on a node's other tasks, as do single-node volumes, so their filters (writers.py, single_node.py) are applied here too.
+on a node's other tasks, as do single-node volumes, so their filters (in mounts/) are applied here too.
 """
 
 from collections.abc import Collection, Mapping
@@ -11,10 +11,10 @@ from collections.abc import Collection, Mapping
 from pyswarm.common.specs.affinity import Affinity, parse_affinity
 from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.manager.core.scheduler.anti_affinity import label_value
+from pyswarm.manager.core.scheduler.mounts.single_node import SingleNodeFilter
+from pyswarm.manager.core.scheduler.mounts.writers import ExclusiveFilter
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.single_node import SingleNodeFilter
-from pyswarm.manager.core.scheduler.writers import ExclusiveFilter
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.spec import mounts_of

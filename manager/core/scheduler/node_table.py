@@ -20,6 +20,7 @@ from pyswarm.manager.core.allocator.addresses import AddressTable
 from pyswarm.manager.core.scheduler.anti_affinity import AntiAffinityIndex
 from pyswarm.manager.core.scheduler.filters import lowest_severity
 from pyswarm.manager.core.scheduler.generic_resources import GenericResourcePool
+from pyswarm.manager.core.scheduler.mounts.writers import WriterTable
 from pyswarm.manager.core.scheduler.node_index import NodeIndex
 from pyswarm.manager.core.scheduler.node_info import (
     FAILURES_MAX,
@@ -31,7 +32,6 @@ from pyswarm.manager.core.scheduler.node_info import (
 from pyswarm.manager.core.scheduler.penalties import Penalties
 from pyswarm.manager.core.scheduler.pool import Pool, PreferenceTree
 from pyswarm.manager.core.scheduler.service_selector import ServiceSelector
-from pyswarm.manager.core.scheduler.writers import WriterTable
 from pyswarm.manager.core.tasks.conditions import blocking_types
 from pyswarm.manager.core.tasks.network_support import network_requirement
 from pyswarm.manager.core.tasks.node_support import cluster_image_ids, engine_requirements

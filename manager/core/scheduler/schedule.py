@@ -2,8 +2,8 @@
 
 Tasks of one service revision are placed as a group, by the service's strategy: on the least loaded nodes
 (least_loaded.py), spread over node labels (spread.py), or binpacked (binpack.py). Tasks that have data on a node return
-there or wait for it (volume_placement.py). A rejection is computed once for all tasks with the same requirements
-(refusals.py). A task gets its addresses with its node, and gets no node while one of its networks is full
+there or wait for it (scheduler/mounts/placement.py). A rejection is computed once for all tasks with the same
+requirements (refusals.py). A task gets its addresses with its node, and gets no node while one of its networks is full
 (allocator/addresses.py).
 """
 
@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter, affinity_filter_for
 from pyswarm.manager.core.scheduler.binpack import place_packed
-from pyswarm.manager.core.scheduler.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.core.scheduler.filters import CONDITIONS, condition_type, explain, has_same_reasons, refusal
 from pyswarm.manager.core.scheduler.least_loaded import PlacementResult, place_fast_path, place_least_loaded
+from pyswarm.manager.core.scheduler.mounts.cluster_placement import place_on_cluster_volumes
+from pyswarm.manager.core.scheduler.mounts.placement import place_by_mounts, scheduling_order
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.refusals import Refusals
 from pyswarm.manager.core.scheduler.spread import place_spread
-from pyswarm.manager.core.scheduler.volume_placement import place_by_mounts, scheduling_order
 from pyswarm.manager.core.tasks.network_support import addressed_network_ids
 from pyswarm.manager.core.tasks.transitions import Actor, may_change, observe
 from pyswarm.manager.store.changes import Change, Plan, Update
@@ -70,7 +70,7 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
                 placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
                 if task.status.node_condition or may_be_relocated:
                     # An update's progress deadline excludes the time that the task waited for its node to recover, or
-                    # for a volume operation. volume_relocation.py reads `start_after` as the time of the placement.
+                    # for a volume operation. volumes/relocation.py reads `start_after` as the time of the placement.
                     placed = replace(placed, start_after=max(now, task.start_after))
                 if needs_generic:
                     placed = replace(placed, assigned_generic=table.generic_for(task))

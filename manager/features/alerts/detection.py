@@ -15,6 +15,8 @@ from pyswarm.common.alerts.catalogue import RATE_WINDOW_SECONDS, RULES, WINDOW_S
 from pyswarm.common.log import get_logger
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.references.proxy_network import has_routes
+from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.features.alerts.counter_window import GAP_SECONDS_MAX, CounterWindow
 from pyswarm.manager.features.alerts.floating_address import floating_address_alerts
 from pyswarm.manager.features.alerts.predicates import cluster
@@ -32,9 +34,7 @@ from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.manager.features.metrics.figures import fill_cluster_metrics
 from pyswarm.manager.features.metrics.servicer import ca_metrics
 from pyswarm.manager.features.reboots.alerts import reboot_alerts
-from pyswarm.manager.features.reboots.state import rebooting_node_ids
 from pyswarm.manager.features.routes.proxy_reports import ask_proxies
-from pyswarm.manager.features.routes.table import has_routes
 from pyswarm.manager.features.usage.collector import REUSE_SECONDS_PER_TASK
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.time_slices import run_sliced

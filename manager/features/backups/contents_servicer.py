@@ -17,6 +17,7 @@ from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.features.backups import target_contents as contents
 from pyswarm.manager.features.backups.cluster_backup_writer import cluster_repository_lock
+from pyswarm.manager.features.backups.rights import check_may_read_files
 from pyswarm.manager.features.backups.target_contents import (
     CLUSTER_STATE,
     RestoreDestination,
@@ -27,7 +28,6 @@ from pyswarm.manager.features.backups.target_contents import (
     volume_path,
 )
 from pyswarm.manager.features.backups.target_reader import StoredBackup, TargetReader
-from pyswarm.manager.features.volumes.backup_rights import check_may_read_files
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from pyswarm.common.restic.repository import CLUSTER_REFERENCE, CLUSTER_REPOSITORY, volume_repository
 from pyswarm.common.values.volume_name import check_volume_name, is_volume_name
 from pyswarm.manager.api.selection import one_node
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.volumes import lookup
 from pyswarm.manager.features.volumes.cluster.builders import NewId
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
-from pyswarm.manager.features.volumes.records import record_for
 from pyswarm.manager.features.volumes.restore_origins import Origin
 from pyswarm.manager.features.volumes.restore_request import restore
 from pyswarm.manager.features.volumes.sets import nodes_with_volume, tasks_using

@@ -18,9 +18,9 @@ from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.features.backups import target_contents as contents
 from pyswarm.manager.features.backups.cluster_backup_writer import store_credentials
 from pyswarm.manager.features.backups.object_stores.listing import list_volume_directories
+from pyswarm.manager.features.backups.rights import is_visible
 from pyswarm.manager.features.backups.target_contents import CLUSTER_STATE, TargetVolume
 from pyswarm.manager.features.volumes import lookup
-from pyswarm.manager.features.volumes.backup_rights import is_visible
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import ManagedVolume

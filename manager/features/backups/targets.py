@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.manager.core.operations.network_removal import describe_names
 from pyswarm.manager.core.operations.secret_rotation import base_name
-from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot

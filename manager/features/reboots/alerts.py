@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import CLUSTER, Subject, new_alert
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.core.tasks.node_reboots import current_operation
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.reboots.state import current_operation
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.reboots import RebootState

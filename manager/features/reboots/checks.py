@@ -9,15 +9,15 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.quorum import is_current_voter, is_majority
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
-from pyswarm.manager.core.scheduler.volume_locations import follows_volumes
+from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.features.reboots.degraded_services import (
     has_starting_tasks,
     has_unproven_tasks,
     is_missing,
     last_replicas_on,
 )
-from pyswarm.manager.features.reboots.state import is_held_for_reboot
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.raft.status import MemberReport
 from pyswarm.manager.store.snapshot import Snapshot

@@ -17,6 +17,7 @@ from pyswarm.manager.core.operations.nodes import volume_operation_on
 from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline, starts_first
 from pyswarm.manager.core.orchestrator.moves.rebalance import SETTLED_SECONDS, rebalance
 from pyswarm.manager.core.orchestrator.slots import slots_of
+from pyswarm.manager.core.tasks.node_reboots import holds
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost
 from pyswarm.manager.features.reboots.checks import (
     ClusterHealth,
@@ -31,7 +32,6 @@ from pyswarm.manager.features.reboots.checks import (
 )
 from pyswarm.manager.features.reboots.degraded_services import degraded_service_ids
 from pyswarm.manager.features.reboots.requests import NOT_REQUIRED, plan_window, restore_availability, with_result
-from pyswarm.manager.features.reboots.state import holds
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task

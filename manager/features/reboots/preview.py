@@ -13,7 +13,7 @@ from pyswarm.common.rules.host_data import host_data_paths
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.api.explain.preview import ServicePreview, forecast
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
-from pyswarm.manager.core.scheduler.volume_locations import keeps_data
+from pyswarm.manager.core.volumes.locations import keeps_data
 from pyswarm.manager.features.reboots.checks import ClusterHealth
 from pyswarm.manager.features.reboots.requests import start
 from pyswarm.manager.store.changes import Update

@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.core.tasks.node_reboots import current_operation, holds
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.reboots.checks import (
     ClusterHealth,
@@ -16,7 +17,6 @@ from pyswarm.manager.features.reboots.checks import (
     turn_order,
 )
 from pyswarm.manager.features.reboots.degraded_services import degraded_service_ids
-from pyswarm.manager.features.reboots.state import current_operation, holds
 from pyswarm.manager.features.reboots.window import validate_window, window_start
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

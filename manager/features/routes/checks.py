@@ -11,14 +11,15 @@ from typing import Final
 from pyswarm.common.validation.routes import lacks_dns_provider
 from pyswarm.common.values.routes import format_address, is_wildcard, route_key
 from pyswarm.manager.core.allocator.network_usage import networks_of
-from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.references.payloads import newest_secret
+from pyswarm.manager.core.references.proxy_network import has_routes, proxy_settings
+from pyswarm.manager.core.tasks.managed_objects import is_managed, proxy_service
 from pyswarm.manager.features.routes.certificates.dns_settings import WILDCARD_REMEDY
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
 from pyswarm.manager.features.routes.haproxy.config import OPTION_BYTES_MAX, ROUTE_BYTES_MAX, option_bytes, route_bytes
-from pyswarm.manager.features.routes.ownership import is_managed, proxy_service
 from pyswarm.manager.features.routes.protection import check_protection, password_files
 from pyswarm.manager.features.routes.redirects import check_redirects
-from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, has_routes, proxy_ports, proxy_settings
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, proxy_ports
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.kinds import name_key
@@ -104,6 +105,22 @@ def encrypted_network_of(snapshot: Snapshot, service: Service) -> Network | None
     """Return one of the encrypted networks that the user has put a service on."""
     networks = networks_of(snapshot, service.spec.task_template)
     return next((n for n in networks if n.spec.is_encrypted and n.id != PROXY_NETWORK_ID), None)
+
+
+def finish_routes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
+    """Check the routes as they will be after `changes`. Return the changes, and any that must be written with them.
+
+    Raises AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted.
+    """
+    if not (has_routes(snapshot) or any(map(_writes_routes, changes)) or proxy_service(snapshot)):
+        return tuple(changes)
+
+    return (*changes, *check_routes(snapshot, changes))
+
+
+def _writes_routes(change: Change) -> bool:
+    written = change.object if isinstance(change, (Create, Update)) else None
+    return isinstance(written, Service) and bool(written.spec.endpoint_spec.routes)
 
 
 def _affects_routes(snapshot: Snapshot, service: Service) -> bool:

@@ -1,7 +1,7 @@
 """Keep a route's previous service, protocol and certificate in use until their successors are ready (pure).
 
-The proxy's stored maps say where requests go now, so a new leader needs no other state. writes.py keeps the previous
-service on the proxy's network.
+The proxy's stored maps say where requests go now, so a new leader needs no other state. operations/services.py keeps
+the previous service on the proxy's network.
 """
 
 from collections.abc import Sequence
@@ -12,6 +12,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.common.values.routes import format_address
+from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK, attached_services, backend_address
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, proxy_service
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.routes.haproxy.files import parse_certificate_list
 from pyswarm.manager.features.routes.haproxy.maps import (
@@ -23,8 +25,6 @@ from pyswarm.manager.features.routes.haproxy.maps import (
     protected_addresses,
     route_key,
 )
-from pyswarm.manager.features.routes.network import PROXY_NETWORK, attached_services, backend_address
-from pyswarm.manager.features.routes.ownership import PROXY_LABEL, proxy_service
 from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition

@@ -12,11 +12,11 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.core.leader.runner import Loop
+from pyswarm.manager.core.references.proxy_network import attached_services, has_routes
 from pyswarm.manager.features.routes.certificates.loop import manage_certificates
 from pyswarm.manager.features.routes.handover import pending_handovers
-from pyswarm.manager.features.routes.network import attached_services
 from pyswarm.manager.features.routes.proxy_plan import ProxyPlan, plan_proxy
-from pyswarm.manager.features.routes.table import all_routes, has_routes
+from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.features.routes.task_pools import is_sticky, seconds_until_stable
 from pyswarm.manager.store.kinds import YES, Kind
 from pyswarm.manager.store.snapshot import Snapshot

@@ -9,7 +9,8 @@ from contextlib import suppress
 from typing import Final
 
 from pyswarm.common.values.routes import format_address, route_key
-from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.references.payloads import newest_secret
+from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.features.routes.haproxy.access import spellings_map
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.manager.features.routes.haproxy.spellings import (
@@ -19,7 +20,6 @@ from pyswarm.manager.features.routes.haproxy.spellings import (
     service_key,
 )
 from pyswarm.manager.features.routes.htpasswd import LOAD_MILLISECONDS_MAX, PasswordFile, parse_htpasswd
-from pyswarm.manager.features.routes.ownership import is_managed
 from pyswarm.manager.features.routes.table import ServiceRoute
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.kinds import name_key

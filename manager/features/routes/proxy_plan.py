@@ -1,6 +1,7 @@
 """Decide how the proxy's service, configs and secrets must change to serve the routes (pure).
 
-The write of the first route creates the network (writes.py), and certificates/ stores the keys and certificates.
+The write of the first route creates the network (core/references/proxy_network.py), and certificates/ stores the keys
+and certificates.
 """
 
 import dataclasses
@@ -10,10 +11,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.network_removal import network_removal_changes
-from pyswarm.manager.core.operations.secrets import Payload, newest_secret, with_preconditions
+from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.operations.services import changed_service, created_service, new_service, removed_service
-from pyswarm.manager.core.orchestrator.slots import NewId
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template, with_in_place_files
+from pyswarm.manager.core.references.payloads import Payload, newest_secret
+from pyswarm.manager.core.references.proxy_network import attached_services, backend_address, ensure_proxy_network
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, proxy_service
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.checks import check_proxy_can_run
@@ -21,14 +24,12 @@ from pyswarm.manager.features.routes.handover import pending_handovers, plain_ht
 from pyswarm.manager.features.routes.haproxy.config import render
 from pyswarm.manager.features.routes.haproxy.container import container_spec
 from pyswarm.manager.features.routes.haproxy.maps import Backend, third_release_maps
-from pyswarm.manager.features.routes.network import attached_services, backend_address, ensure_proxy_network
-from pyswarm.manager.features.routes.ownership import PROXY_LABEL, proxy_service
 from pyswarm.manager.features.routes.protection import password_files
 from pyswarm.manager.features.routes.proxy_service import proxy_service_spec, remove_surplus_replicas
 from pyswarm.manager.features.routes.settings import with_defaults
 from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.features.routes.task_pools import with_task_pools
-from pyswarm.manager.store.changes import Change, Create, Delete, Update
+from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot

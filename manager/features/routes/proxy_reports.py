@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.api.relay.targets import is_down
+from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.routes.haproxy import statistics
-from pyswarm.manager.features.routes.ownership import proxy_service
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import SwarmError

@@ -5,14 +5,14 @@ from operator import attrgetter
 
 from pyswarm.common.rules.platforms import admits_platform
 from pyswarm.manager.core.orchestrator.slots import slots_of
+from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, proxy_service
 from pyswarm.manager.core.tasks.network_support import NetworkRequirement, why_unsupported
 from pyswarm.manager.core.tasks.node_support import missing_features
 from pyswarm.manager.core.tasks.placement import is_eligible
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.features.routes.haproxy.container import UPDATE_CONFIG
-from pyswarm.manager.features.routes.network import PROXY_NETWORK
-from pyswarm.manager.features.routes.ownership import PROXY_LABEL, proxy_service
 from pyswarm.manager.features.routes.table import proxy_ports
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot

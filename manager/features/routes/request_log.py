@@ -17,10 +17,10 @@ from pyswarm.common.rpc.log_following import OVERLAP_SECONDS
 from pyswarm.common.rules.log_deduplication import chunks_of, with_chunks
 from pyswarm.common.values.routes import ANY_HOST, format_address
 from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.core.references.proxy_network import backend_address, routed_services
 from pyswarm.manager.features.routes.haproxy.maps import route_id
 from pyswarm.manager.features.routes.haproxy.statistics import LoggedRequest, parse_log_line
-from pyswarm.manager.features.routes.network import backend_address
-from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, routed_services
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import InvalidArgument, NotFound

@@ -14,25 +14,20 @@ from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.core.references.proxy_network import has_routes, proxy_settings, routed_services
+from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, removal_warnings
 from pyswarm.manager.features.routes.certificates.job_process import check_credentials
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.certificates.status import certificate_status
 from pyswarm.manager.features.routes.front import front_warnings
 from pyswarm.manager.features.routes.haproxy.maps import route_id
-from pyswarm.manager.features.routes.ownership import proxy_service
 from pyswarm.manager.features.routes.protection import password_problem
 from pyswarm.manager.features.routes.proxy_reports import ProxyReport, QueryPort, ask_proxies, wanted_generation
 from pyswarm.manager.features.routes.request_log import RequestLog
 from pyswarm.manager.features.routes.settings import update_proxy, with_defaults
 from pyswarm.manager.features.routes.status import pending_routes, proxy_problem, reload_seconds
-from pyswarm.manager.features.routes.table import (
-    all_routes,
-    has_routes,
-    proxy_ports,
-    proxy_settings,
-    routed_services,
-)
+from pyswarm.manager.features.routes.table import all_routes, proxy_ports
 from pyswarm.manager.features.routes.task_pools import sticky_problems
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.kinds import YES

@@ -10,22 +10,20 @@ from msgspec.structs import replace
 from pyswarm.common.problems import Problem, negative_problems, problems_from, raise_if_any, size_problems
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.manager.core.references.proxy_network import (
+    ensure_proxy_network,
+    has_routes,
+    proxy_settings,
+    routed_services,
+)
 from pyswarm.manager.features.routes.certificates.dns_settings import with_dns_settings
 from pyswarm.manager.features.routes.certificates.keys import names_outside_local_ca
 from pyswarm.manager.features.routes.certificates.sources import is_signed_locally, with_shared_certificates
 from pyswarm.manager.features.routes.checks import encrypted_network_of, port_holder
 from pyswarm.manager.features.routes.front import front_problems
 from pyswarm.manager.features.routes.haproxy.container import DEFAULT_IMAGE
-from pyswarm.manager.features.routes.network import ensure_proxy_network
 from pyswarm.manager.features.routes.proxy_service import proxy_node_count
-from pyswarm.manager.features.routes.table import (
-    ServiceRoute,
-    all_routes,
-    has_routes,
-    proxy_ports,
-    proxy_settings,
-    routed_services,
-)
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, proxy_ports
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

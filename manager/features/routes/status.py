@@ -8,16 +8,16 @@ from msgspec.structs import replace
 from pyswarm.common.values.routes import format_address, format_route
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.api.explain.restarts import utc_time
+from pyswarm.manager.core.references.proxy_network import backend_address, has_routes
+from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.certificates.status import certificate_status
 from pyswarm.manager.features.routes.checks import check_proxy_can_run
 from pyswarm.manager.features.routes.handover import pending_handovers, proxy_files
 from pyswarm.manager.features.routes.haproxy.files import parse_certificate_list
 from pyswarm.manager.features.routes.haproxy.maps import current_target, has_current_options, parse_route_maps
-from pyswarm.manager.features.routes.network import backend_address
-from pyswarm.manager.features.routes.ownership import proxy_service
 from pyswarm.manager.features.routes.protection import password_problem
-from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, has_routes
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.features.routes.task_pools import is_sticky, sticky_problems
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists

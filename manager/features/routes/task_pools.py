@@ -8,14 +8,14 @@ from typing import Final
 from pyswarm.manager.core.dispatcher.networks.views import addresses_of, is_placed, is_serving
 from pyswarm.manager.core.orchestrator.restart import recent_crashes
 from pyswarm.manager.core.orchestrator.slots import slots_of
+from pyswarm.manager.core.references.proxy_network import attached_services, backend_address, routed_services
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.routes.haproxy.config import section_bytes
 from pyswarm.manager.features.routes.haproxy.maps import Backend, PooledTask, TaskPool, map_entries
 from pyswarm.manager.features.routes.haproxy.sticky import POOL_RULE_BYTES, TASK_BYTES
 from pyswarm.manager.features.routes.htpasswd import PasswordFile
-from pyswarm.manager.features.routes.network import attached_services, backend_address
 from pyswarm.manager.features.routes.protection import password_files
-from pyswarm.manager.features.routes.table import all_routes, routed_services
+from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Service, Task

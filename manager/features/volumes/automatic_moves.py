@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget
 from pyswarm.manager.core.orchestrator.slots import slots_of
-from pyswarm.manager.core.scheduler.cluster_users import VolumeUser, cluster_volumes_of, failed_operations
+from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, reboot_request
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost, satisfies
-from pyswarm.manager.features.reboots.state import is_held_for_reboot, reboot_request
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, is_healthy, with_cluster
+from pyswarm.manager.core.volumes.cluster_users import VolumeUser, cluster_volumes_of, failed_operations
 from pyswarm.manager.features.volumes.cluster.builders import start_move
-from pyswarm.manager.features.volumes.cluster.state import cluster_of, is_healthy, with_cluster
 from pyswarm.manager.features.volumes.cluster_nodes import NO_SIZES, ClusterNodes, retry_at
 from pyswarm.manager.features.volumes.schedule import RECORDS_PER_PLAN_MAX
 from pyswarm.manager.store.changes import Plan, Update

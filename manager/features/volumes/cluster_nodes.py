@@ -12,14 +12,14 @@ from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.anti_affinity import label_value
-from pyswarm.manager.core.scheduler.cluster_placement import local_data_nodes
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers, VolumeUser
 from pyswarm.manager.core.scheduler.filters import CONSTRAINTS, refusal
+from pyswarm.manager.core.scheduler.mounts.cluster_placement import local_data_nodes
+from pyswarm.manager.core.scheduler.mounts.placement import VolumeNode, unready_state
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations
-from pyswarm.manager.core.scheduler.volume_placement import VolumeNode, unready_state
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, VolumeUser
+from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Task, revision_id

@@ -4,8 +4,8 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from pyswarm.common.values.cron import next_run_time
-from pyswarm.manager.core.scheduler.volume_relocation import data_node
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, OperationKind, VolumeOperation

@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 from pyswarm.common.restic.repository import parse_credentials, repository_password, volume_repository
 from pyswarm.common.restic.retention import DEFAULT_KEEP
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
-from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.references.payloads import newest_secret
+from pyswarm.manager.core.volumes.cluster_state import is_cluster_operation
 from pyswarm.manager.features.volumes.cluster.jobs import (
     PoolJob,
     operation_actions,
@@ -20,7 +21,6 @@ from pyswarm.manager.features.volumes.cluster.jobs import (
     pool_volume,
     standby_jobs,
 )
-from pyswarm.manager.features.volumes.cluster.state import is_cluster_operation
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.volumes import (

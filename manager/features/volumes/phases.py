@@ -9,14 +9,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.features.volumes.cluster.phases import after_commit, after_failure
-from pyswarm.manager.features.volumes.copies import (
+from pyswarm.manager.core.volumes.copies import (
     name_of_node,
     new_copy,
     replacement_reason,
     with_copies,
     without_copy,
 )
+from pyswarm.manager.features.volumes.cluster.phases import after_commit, after_failure
 from pyswarm.manager.features.volumes.sets import relocated
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -12,16 +12,11 @@ from msgspec.structs import replace
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.backup_labels import backup_label_problems, labelled_mounts, policy_of
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.scheduler.volume_holds import volumes_on_node
-from pyswarm.manager.core.scheduler.volume_locations import has_run, name_on_node
-from pyswarm.manager.core.scheduler.volume_relocation import data_node, placed_at, relocation_of
-from pyswarm.manager.features.volumes.records import (
-    create_or_update,
-    find_record,
-    operation_on,
-    record_for,
-    with_current_node,
-)
+from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
+from pyswarm.manager.core.volumes.locations import has_run, name_on_node
+from pyswarm.manager.core.volumes.records import create_or_update, find_record, record_for, with_current_node
+from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocation_of
+from pyswarm.manager.features.volumes.operations import operation_on
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot

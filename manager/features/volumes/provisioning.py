@@ -12,12 +12,18 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.operations.cluster_volumes import named_mounts, withdraw_conversion
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers, VolumeUser, failed_operations, is_created
-from pyswarm.manager.core.scheduler.volume_locations import has_run, local_volumes
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, current_operation, is_new, with_cluster
+from pyswarm.manager.core.volumes.cluster_users import (
+    ClusterUsers,
+    VolumeUser,
+    failed_operations,
+    is_created,
+    named_mounts,
+)
+from pyswarm.manager.core.volumes.locations import has_run, local_volumes
 from pyswarm.manager.features.volumes.cluster.builders import start_create, with_options
 from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
-from pyswarm.manager.features.volumes.cluster.state import cluster_of, current_operation, is_new, with_cluster
+from pyswarm.manager.features.volumes.cluster.service_writes import withdraw_conversion
 from pyswarm.manager.features.volumes.cluster_nodes import NO_SIZES, ClusterNodes, retry_at
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -7,7 +7,7 @@ is never reused.
 
 from msgspec.structs import replace
 
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     current_operation,
     is_cluster_operation,
     with_cluster,

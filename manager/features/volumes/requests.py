@@ -12,21 +12,16 @@ from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.backup_labels import TARGET_LABEL, policy_problems
 from pyswarm.manager.api.selection import one_node
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.cluster_state import matching_snapshots
+from pyswarm.manager.core.volumes.records import create_or_update
 from pyswarm.manager.features.volumes import lookup
 from pyswarm.manager.features.volumes.cluster import requests as cluster_requests
-from pyswarm.manager.features.volumes.cluster.builders import NewId, start_move
-from pyswarm.manager.features.volumes.cluster.state import matching_snapshots
+from pyswarm.manager.features.volumes.cluster.builders import start_move
 from pyswarm.manager.features.volumes.jobs import MANUAL_BACKUP
+from pyswarm.manager.features.volumes.operations import new_operation, node_refusal, start_changes, with_comparison
 from pyswarm.manager.features.volumes.policies import labelled_volumes, with_policy
-from pyswarm.manager.features.volumes.records import (
-    create_or_update,
-    new_operation,
-    node_refusal,
-    start_changes,
-    with_comparison,
-)
 from pyswarm.manager.features.volumes.sets import choose_destination, services_using
-from pyswarm.manager.store.changes import Delete, Plan, Update
+from pyswarm.manager.store.changes import Delete, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import (

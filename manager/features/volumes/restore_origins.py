@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.cluster_state import has_failed_primary, is_new, matching_snapshots
 from pyswarm.manager.features.volumes import lookup
-from pyswarm.manager.features.volumes.cluster.state import has_failed_primary, is_new, matching_snapshots
-from pyswarm.manager.features.volumes.records import backup_mismatch
+from pyswarm.manager.features.volumes.operations import backup_mismatch
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import BackupTarget, CopyState, ManagedVolume, VolumeCopy

@@ -9,23 +9,23 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.api.selection import one_node
-from pyswarm.manager.core.scheduler.volume_holds import volumes_on_node
+from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes import lookup
-from pyswarm.manager.features.volumes.cluster.builders import new_cluster_volume, replacing_operation
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     find_cluster_volume,
     is_healthy,
 )
-from pyswarm.manager.features.volumes.data_sources import (
+from pyswarm.manager.core.volumes.data_sources import (
     SourceKind,
     data_sources,
     is_unusable,
     newer_sources,
     recovery_remedy,
 )
-from pyswarm.manager.features.volumes.records import new_operation, operation_volume, start_changes
+from pyswarm.manager.features.volumes import lookup
+from pyswarm.manager.features.volumes.cluster.builders import new_cluster_volume, replacing_operation
+from pyswarm.manager.features.volumes.operations import new_operation, operation_volume, start_changes
 from pyswarm.manager.features.volumes.restore_origins import Origin, find_origin, matching_ids, volumes_to_restore
 from pyswarm.manager.features.volumes.sets import (
     choose_destination,

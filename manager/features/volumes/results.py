@@ -8,17 +8,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.features.volumes.backup_events import BACKUPS_MAX
-from pyswarm.manager.features.volumes.cluster.jobs import PoolJob
-from pyswarm.manager.features.volumes.cluster.phases import after_activation
-from pyswarm.manager.features.volumes.cluster.state import SCHEDULE_REASON, cluster_of, with_cluster
-from pyswarm.manager.features.volumes.copies import (
+from pyswarm.manager.api.explain.backup_events import BACKUPS_MAX
+from pyswarm.manager.core.volumes.cluster_state import SCHEDULE_REASON, cluster_of, with_cluster
+from pyswarm.manager.core.volumes.copies import (
     name_of_node,
     new_copy,
     with_copies,
     without_copy,
     write_after_cleanup,
 )
+from pyswarm.manager.features.volumes.cluster.jobs import PoolJob
+from pyswarm.manager.features.volumes.cluster.phases import after_activation
 from pyswarm.manager.features.volumes.jobs import (
     CleanupJob,
     OperationJob,
@@ -26,6 +26,7 @@ from pyswarm.manager.features.volumes.jobs import (
     copy_to_confirm,
     replaced_copy_id,
 )
+from pyswarm.manager.features.volumes.operations import backup_mismatch, operation_volume
 from pyswarm.manager.features.volumes.phases import (
     commit,
     enter,
@@ -33,7 +34,6 @@ from pyswarm.manager.features.volumes.phases import (
     is_restore_as_new,
     records_of,
 )
-from pyswarm.manager.features.volumes.records import backup_mismatch, operation_volume
 from pyswarm.manager.features.volumes.sets import relocated
 from pyswarm.manager.features.volumes.transitions import RETRY_SECONDS_MAX, destination_conflict
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update

@@ -11,10 +11,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.state import is_usable, restore_reading_from
+from pyswarm.manager.core.volumes.cluster_state import is_usable, restore_reading_from
 from pyswarm.manager.features.volumes.health import DAY_SECONDS, last_success_at, next_backup_at
+from pyswarm.manager.features.volumes.operations import new_operation, node_refusal, start_changes, with_comparison
 from pyswarm.manager.features.volumes.policies import labelled_volumes, policy_changes
-from pyswarm.manager.features.volumes.records import new_operation, node_refusal, start_changes, with_comparison
 from pyswarm.manager.features.volumes.sets import volume_set
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

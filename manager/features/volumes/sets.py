@@ -1,8 +1,8 @@
 """Find a volume's nodes, the volumes and tasks connected with it, and the nodes that can take them (pure).
 
 A *set* is the volumes on one node that are connected by the mounts of tasks, such as a database's data and log. The
-answers agree with the scheduler's, because both read the same evidence (scheduler/volume_locations.py).
-A set has volumes of one driver. Cluster volumes are handled by scheduler/cluster_users.py and cluster_nodes.py.
+answers agree with the scheduler's, because both read the same evidence (core/volumes/locations.py).
+A set has volumes of one driver. Cluster volumes are handled by core/volumes/cluster_users.py and cluster_nodes.py.
 """
 
 from collections.abc import Collection, Iterator
@@ -15,24 +15,24 @@ from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_mounts
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.core.scheduler.filters import is_ready, refusal
+from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
+from pyswarm.manager.core.scheduler.mounts.placement import last_tasks_by_slot
+from pyswarm.manager.core.scheduler.mounts.single_node import groups_of
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.single_node import groups_of
-from pyswarm.manager.core.scheduler.volume_holds import volumes_on_node
-from pyswarm.manager.core.scheduler.volume_locations import (
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
+from pyswarm.manager.core.volumes.copies import is_only_for_cleanup
+from pyswarm.manager.core.volumes.locations import (
     VolumeLocations,
     has_run,
     local_volumes,
     name_on_node,
     volumes_of,
 )
-from pyswarm.manager.core.scheduler.volume_placement import last_tasks_by_slot
-from pyswarm.manager.core.scheduler.volume_relocation import data_node, placed_at, relocation_of
-from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocation_of
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
-from pyswarm.manager.features.volumes.copies import is_only_for_cleanup
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome, revision_id
 from pyswarm.proto.model.states import Availability, NodeState, TaskState

@@ -13,17 +13,18 @@ from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.common.values.volume_name import check_volume_name, is_volume_name
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
 from pyswarm.manager.core.ownership.volume_owners import owning_stacks, possible_stacks
-from pyswarm.manager.core.scheduler.volume_holds import volumes_on_node
-from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations, local_volumes
-from pyswarm.manager.core.scheduler.volume_relocation import data_node, relocation_of
+from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.copies import only_copies
+from pyswarm.manager.core.volumes.locations import VolumeLocations, local_volumes
+from pyswarm.manager.core.volumes.relocation import data_node, relocation_of
 from pyswarm.manager.features.volumes.lookup import check_idle
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import VolumeHome
-from pyswarm.proto.model.volumes import BackupPolicy, ManagedVolume
+from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
 
@@ -94,11 +95,6 @@ def forget_volume(snapshot: Snapshot, name: str, node_id: str) -> Plan:
     for record in _records_on(snapshot, name, node_id):
         changes.append(Update(only_copies(record)) if record.copies else Delete("volume", record.id, record.version))
     return Plan(tuple(changes), why=f"volume {name} was removed")
-
-
-def only_copies(record: ManagedVolume) -> ManagedVolume:
-    """Return the record of a removed volume that still has retained copies."""
-    return replace(record, former_node_ids=(), relocated_at=0.0, policy=BackupPolicy(), policy_since=0.0)
 
 
 def remaining_data(snapshot: Snapshot, name: str, node_id: str) -> str:

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
-from pyswarm.manager.core.scheduler.volume_locations import is_pinned_to_data, volumes_of
-from pyswarm.manager.core.scheduler.volume_placement import last_tasks_by_slot, own_volume_nodes
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
-from pyswarm.manager.features.volumes.data_sources import is_unusable
-from pyswarm.manager.features.volumes.records import record_for
+from pyswarm.manager.core.scheduler.mounts.placement import last_tasks_by_slot, own_volume_nodes
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.data_sources import is_unusable
+from pyswarm.manager.core.volumes.locations import is_pinned_to_data, volumes_of
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.volumes import ManagedVolume

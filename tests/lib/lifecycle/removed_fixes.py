@@ -22,7 +22,7 @@ REMOVED_FIXES = {
         ("manager/core/dispatcher/required_volumes.py", "in _locations_on(snapshot, node) if", "in () if"),
     ),
     # The advice after a lost node leaves out the copy of the last move.
-    "newest-copy": (("manager/features/volumes/data_sources.py", ", *_copy_sources(snapshot, volume)]", "]"),),
+    "newest-copy": (("manager/core/volumes/data_sources.py", ", *_copy_sources(snapshot, volume)]", "]"),),
 }
 """By name: the files to change, each with a text and its replacement."""
 

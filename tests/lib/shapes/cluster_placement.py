@@ -8,10 +8,10 @@ from lib.shapes.parts import NOW, Work, nodes, reconciled, replicas, shape, snap
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.cluster_volumes import explain_cluster_volumes, simulated_operations
-from pyswarm.manager.core.operations.cluster_volumes import cluster_volume_steps
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
-from pyswarm.manager.core.scheduler.cluster_placement import place_on_cluster_volumes
+from pyswarm.manager.core.scheduler.mounts.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ContainerSpec

@@ -17,6 +17,7 @@ from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.scope import check_new_stack, check_scope
 from pyswarm.manager.api.access.view import view_of
 from pyswarm.manager.core.health.counts import service_counts
+from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import keep_only_manager, remove_node, sync_manager_addresses
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import prune_payloads, rotate_payload
@@ -29,7 +30,7 @@ from pyswarm.manager.core.operations.services import (
 )
 from pyswarm.manager.core.operations.stack_payloads import apply_payloads
 from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack, rollback_stack
-from pyswarm.manager.core.orchestrator.moves.node_departures import remove_if_dead, request_drain, tasks_left_on
+from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_left_on
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.volume_records import REMOVED_MAX
 from pyswarm.manager.core.ownership.volume_owners import record_owners

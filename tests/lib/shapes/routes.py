@@ -8,12 +8,11 @@ from lib.shapes.parts import NOW, Work, nodes_for, reconciled, replicas, shape, 
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.references.proxy_network import prepare_proxy_network, with_proxy_network
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.checks import check_routes
-from pyswarm.manager.features.routes.network import with_proxy_network
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
 from pyswarm.manager.features.routes.table import all_routes
-from pyswarm.manager.features.routes.writes import prepare_proxy_network
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import Secret, Service
 from pyswarm.proto.model.routes import HostCertificate

@@ -13,8 +13,8 @@ from pyswarm.manager.api.explain.volume_waits import single_node_remedies
 from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.core.dispatcher.volume_jobs import encoded_jobs_on, nodes_with_changed_jobs
 from pyswarm.manager.core.orchestrator.volume_records import record_volume_locations
+from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold
 from pyswarm.manager.core.scheduler.schedule import schedule
-from pyswarm.manager.core.scheduler.volume_holds import stopping_hold
 from pyswarm.manager.features.volumes.api.volumes import list_volumes
 from pyswarm.manager.features.volumes.cluster.jobs import standby_jobs
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports, PoolState

@@ -1,6 +1,6 @@
 """Track the agents' clocks on the leader: their offsets, the ClockSkew condition, and nodes locked out by clock skew.
 
-manager/core/clock/monitor.py determines the reference time; manager/core/dispatcher/clock_skew.py decides on the
+manager/member/clock_monitor.py determines the reference time; manager/core/dispatcher/clock_skew.py decides on the
 condition.
 """
 

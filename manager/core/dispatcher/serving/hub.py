@@ -12,7 +12,6 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
 from pyswarm.common.rpc.identity import Caller
-from pyswarm.manager.api.batched_encoding import in_batches
 from pyswarm.manager.core.dispatcher.assignments import affects_assignments, changes_logins, replaces_in_place
 from pyswarm.manager.core.dispatcher.floating_address import floating_assignments
 from pyswarm.manager.core.dispatcher.networks.network_table import changes_data_path_roles
@@ -29,14 +28,15 @@ from pyswarm.manager.core.dispatcher.serving.wake_queue import WakeQueue
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
 from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.core.leader.runner import Loop, run_loops
-from pyswarm.manager.core.orchestrator.moves.node_departures import request_drain, tasks_left_on
+from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_left_on
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline, volumes_moving_off
-from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_on
+from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.features.usage.collector import UsageCollector
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.time_slices import in_batches
 from pyswarm.proto.errors import NodeRemoved, PermissionDenied
 from pyswarm.proto.model.networks import FloatingAssignment
 from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Service, Task, VolumeHome

@@ -11,7 +11,6 @@ from typing import Final
 from pyswarm.common.clock import Clock
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
 from pyswarm.common.retry import run_periodically
-from pyswarm.manager.api.batched_encoding import in_batches
 from pyswarm.manager.core.dispatcher.networks.contribution import of_task
 from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable, StoppingTask
 from pyswarm.manager.core.dispatcher.networks.release import Hold, Releases
@@ -19,6 +18,7 @@ from pyswarm.manager.core.dispatcher.networks.update_throttle import UpdateThrot
 from pyswarm.manager.core.dispatcher.serving.wake_queue import WakeQueue
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
+from pyswarm.manager.time_slices import in_batches
 
 OBJECTS_PER_YIELD = 500
 """Objects loaded into a new table before yielding to the event loop: a few milliseconds."""

@@ -18,7 +18,7 @@ from pyswarm.manager.core.dispatcher.serving.descriptions import conditions_in
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.manager.core.dispatcher.trust_reports import is_report_due
-from pyswarm.manager.features.reboots.state import reboot_request
+from pyswarm.manager.core.tasks.node_reboots import reboot_request
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import FloatingStatus, NetworkTrouble

@@ -9,14 +9,22 @@ in any case once its timeout is over (reconcile.py); a marked task that could no
 from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_exclusive_mount, has_writable_mount
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, is_lost
+from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
+from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import NodeRemoved, NotFound
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.states import TaskState, UpdateOrder
+from pyswarm.proto.model.states import Availability, TaskState, UpdateOrder
+
+_DEADLINE_JITTER_SECONDS = 1.0
+"""The tolerance for comparing deadlines, which shift slightly when a request is repeated."""
+
 
 MOVE_TIMEOUT_SECONDS = 300.0
 """How long a marked task waits for its replacement to run."""
@@ -116,6 +124,30 @@ def disruption_budget(service: Service, slots: int) -> int:
 def count_disrupted_slots(snapshot: Snapshot, slots: Iterable[Slot], *, now: float) -> int:
     """Return how many slots do not run a task, or are in the middle of a move."""
     return sum(not slot.is_running or _is_moving(snapshot, slot, now) for slot in slots)
+
+
+def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, now: float) -> Plan:
+    """Drain a node at its own request, within `seconds` or else its drain timeout. Raises NotFound.
+
+    A drain in progress can only be shortened, so a repeated request changes nothing.
+    """
+    node = snapshot.node(node_id)
+    if node is None:
+        raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
+    is_drained = node.spec.availability is Availability.DRAIN
+    # Only a timeout of 0 stops tasks whose cluster volumes are still being copied.
+    aborts_copy = seconds == 0 and node.spec.drain_timeout_seconds and cluster_volumes_on(snapshot, node_id)
+    meets_deadline = seconds is None or drain_deadline(node) <= now + seconds + _DEADLINE_JITTER_SECONDS
+    if is_drained and meets_deadline and not aborts_copy:
+        return Plan()
+    timeout = node.spec.drain_timeout_seconds if seconds is None else seconds
+    spec = replace(node.spec, availability=Availability.DRAIN, drain_timeout_seconds=timeout)
+    return Plan((Update(replace(node, spec=spec, availability_since=now)),), why="it is about to leave")
+
+
+def tasks_left_on(snapshot: Snapshot, node_id: str) -> int:
+    """Return how many tasks are running or starting on a node."""
+    return sum(TaskState.ASSIGNED <= task.state <= TaskState.RUNNING for task in snapshot.tasks_of_node(node_id))
 
 
 def _is_moving(snapshot: Snapshot, slot: Slot, now: float) -> bool:

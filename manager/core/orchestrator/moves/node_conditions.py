@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.scheduler.filters import lowest_severity
+from pyswarm.manager.core.scheduler.mounts.placement import awaited_volume_nodes_of
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
-from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations, is_pinned_to_data, keeps_data
-from pyswarm.manager.core.scheduler.volume_placement import awaited_volume_nodes_of
 from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.transitions import with_desired_state
+from pyswarm.manager.core.volumes.locations import VolumeLocations, is_pinned_to_data, keeps_data
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot

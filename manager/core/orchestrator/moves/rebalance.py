@@ -23,10 +23,10 @@ from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.ranking import Path, Ranking
 from pyswarm.manager.core.scheduler.schedule import place_one
 from pyswarm.manager.core.scheduler.spread import SpreadPlacer
-from pyswarm.manager.core.scheduler.volume_locations import keeps_data
 from pyswarm.manager.core.tasks.conditions import severity_of
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import satisfies
+from pyswarm.manager.core.volumes.locations import keeps_data
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition

@@ -1,14 +1,14 @@
 """Keep a task running on a node that it must leave, while its cluster volumes are copied to another (pure).
 
-manager/features/volumes/automatic_moves.py starts the move, whose hold then stops the task (scheduler/volume_holds.py).
+manager/features/volumes/automatic_moves.py starts the move, whose hold then stops the task (scheduler/mounts/holds.py).
 """
 
 import math
 
 from pyswarm.common.specs.cluster_volumes import cluster_mounts
 from pyswarm.manager.core.orchestrator.slots import Slot
-from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_of
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost, satisfies
+from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import TaskState

@@ -11,9 +11,9 @@ from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.updates.rolling_update import updates_start_first
-from pyswarm.manager.core.scheduler.volume_holds import stopping_hold
+from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK
+from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold
 from pyswarm.manager.core.tasks.placement import is_eligible, is_stopping
-from pyswarm.manager.features.routes.network import PROXY_NETWORK
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState

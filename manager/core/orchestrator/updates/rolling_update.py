@@ -18,9 +18,6 @@ from pyswarm.common.rules.task_waits import current_update_config, is_retrying
 from pyswarm.manager.core.allocator.network_usage import networks_of
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
-from pyswarm.manager.core.operations.cluster_volumes import with_conversions_kept
-from pyswarm.manager.core.operations.network_references import restore_removed_networks, with_networks
-from pyswarm.manager.core.operations.secrets import with_references
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
@@ -37,11 +34,15 @@ from pyswarm.manager.core.orchestrator.updates.retry import (
     restarts_beside_old_task,
     retry_reason,
 )
+from pyswarm.manager.core.references.networks import restore_removed_networks, with_networks
+from pyswarm.manager.core.references.payloads import with_references
+from pyswarm.manager.core.references.proxy_network import as_requested, prepare_proxy_network
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
+from pyswarm.manager.features.routes.checks import finish_routes
 from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes
 from pyswarm.manager.features.routes.option_guards import with_current_protection
-from pyswarm.manager.features.routes.writes import as_requested, finish_routes, prepare_proxy_network
+from pyswarm.manager.features.volumes.cluster.service_writes import with_conversions_kept
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import SwarmError

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import CLUSTER, ROUTE_ERROR_RATIO_MAX, ROUTE_ERRORS_MIN, Subject, new_alert
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS, format_address
+from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.alerts.counter_window import CounterWindow
 from pyswarm.manager.features.alerts.predicates.findings import PROXY_DOWN_KEY, Findings, Unknown, node_down_key
@@ -14,7 +15,6 @@ from pyswarm.manager.features.alerts.predicates.services import without_secrets
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.certificates.status import certificate_status
 from pyswarm.manager.features.routes.haproxy.maps import route_id
-from pyswarm.manager.features.routes.ownership import proxy_service
 from pyswarm.manager.features.routes.proxy_reports import ProxyReport, serving_tasks
 from pyswarm.manager.features.routes.status import proxy_problem
 from pyswarm.manager.features.routes.table import all_routes

@@ -21,11 +21,11 @@ from pyswarm.common.alerts.catalogue import (
     new_alert,
 )
 from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.alerts.counter_window import CounterWindow
 from pyswarm.manager.features.alerts.predicates.findings import PROXY_DOWN_KEY, Findings, Unknown, node_down_key
 from pyswarm.manager.features.metrics.figures import last_ended_run
-from pyswarm.manager.features.reboots.state import rebooting_node_ids
 from pyswarm.manager.features.usage.summary import TASKS_PER_STEP, Steps
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert, alert_key

@@ -6,11 +6,11 @@ from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert
 from pyswarm.common.docker_api.cluster_volume_json import UNUSABLE_STATES, ClusterVolumeInfo
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
+from pyswarm.manager.core.volumes.data_sources import local_data_problem
 from pyswarm.manager.features.alerts.predicates.findings import Findings, Unknown, node_down_key
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
-from pyswarm.manager.features.volumes.data_sources import local_data_problem
 from pyswarm.manager.features.volumes.health import backup_health
 from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
 from pyswarm.manager.store.snapshot import Snapshot

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.backoff import Backoff
-from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.features.routes.certificates.jobs import AcmeFailed, AcmeOutcome, DnsCredentials, RemoveRecord
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.kinds import YES

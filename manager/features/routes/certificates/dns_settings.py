@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from pyswarm.common.problems import Problem, raise_if_any
 from pyswarm.common.validation.routes import lacks_dns_provider
 from pyswarm.common.values.routes import parse_host
-from pyswarm.manager.core.operations.secrets import newest_secret
 from pyswarm.manager.core.ownership.dependents import Dependents
-from pyswarm.manager.features.routes.ownership import is_managed
+from pyswarm.manager.core.references.payloads import newest_secret
+from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.snapshot import Snapshot

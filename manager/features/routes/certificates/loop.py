@@ -12,6 +12,7 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.core.leader.runner import retry_transient
+from pyswarm.manager.core.references.proxy_network import has_routes
 from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, record_removal, removals
 from pyswarm.manager.features.routes.certificates.job_process import run_in_process
 from pyswarm.manager.features.routes.certificates.jobs import (
@@ -37,7 +38,6 @@ from pyswarm.manager.features.routes.certificates.records import (
 )
 from pyswarm.manager.features.routes.certificates.schedule import next_job
 from pyswarm.manager.features.routes.certificates.sources import is_signed_locally
-from pyswarm.manager.features.routes.table import has_routes
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store

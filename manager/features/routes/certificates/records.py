@@ -6,8 +6,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.validation.routes import uses_dns
-from pyswarm.manager.core.orchestrator.slots import NewId
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
+from pyswarm.manager.core.references.proxy_network import proxy_settings
 from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, needed_record
 from pyswarm.manager.features.routes.certificates.jobs import (
     AcmeAccount,
@@ -20,8 +20,8 @@ from pyswarm.manager.features.routes.certificates.jobs import (
 from pyswarm.manager.features.routes.certificates.pem import CertificateBundle, inspect_pem
 from pyswarm.manager.features.routes.certificates.schedule import after_attempt, after_issuance, without_failures
 from pyswarm.manager.features.routes.certificates.sources import is_signed_locally, with_shared_certificates
-from pyswarm.manager.features.routes.table import all_routes, proxy_settings
-from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.features.routes.table import all_routes
+from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Secret, Service

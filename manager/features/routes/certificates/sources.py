@@ -7,9 +7,10 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.references.payloads import newest_secret
+from pyswarm.manager.core.references.proxy_network import proxy_settings
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
-from pyswarm.manager.features.routes.table import ServiceRoute, proxy_settings
+from pyswarm.manager.features.routes.table import ServiceRoute
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import STACK_LABEL

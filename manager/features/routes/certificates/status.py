@@ -1,11 +1,11 @@
 """Describe a route's certificate for `route ls`, `why`, the dashboard and the metrics (pure)."""
 
-from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.references.payloads import newest_secret
+from pyswarm.manager.core.references.proxy_network import proxy_settings
 from pyswarm.manager.features.routes.certificates.dns_settings import WILDCARD_REMEDY
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
 from pyswarm.manager.features.routes.certificates.records import can_obtain, is_proxy_running
 from pyswarm.manager.features.routes.certificates.sources import is_signed_locally
-from pyswarm.manager.features.routes.table import proxy_settings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.routes import LOCAL_ISSUER, PROXY_NAME, CertificateStatus, HostCertificate, Route

@@ -12,7 +12,8 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
+from pyswarm.manager.core.volumes.data_sources import local_data_problem
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.requests import (
     create,
@@ -24,7 +25,6 @@ from pyswarm.manager.features.volumes.cluster.requests import (
 )
 from pyswarm.manager.features.volumes.cluster.space import check_new_limit, pool_status
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
-from pyswarm.manager.features.volumes.data_sources import local_data_problem
 from pyswarm.manager.features.volumes.health import backup_health
 from pyswarm.manager.features.volumes.lookup import one_volume
 from pyswarm.manager.features.volumes.requests import back_up, discard, forget, move, one_operation, set_policy, verify

@@ -3,17 +3,17 @@
 The callers have checked that the volumes are idle and that the node can take them.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.common.specs.image_mounts import without_seeds
-from pyswarm.manager.features.volumes.cluster.state import cluster_of, with_cluster, with_job
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_job
+from pyswarm.manager.features.volumes.operations import new_operation, start_changes
 from pyswarm.manager.features.volumes.policies import with_policy
-from pyswarm.manager.features.volumes.records import new_operation, start_changes
 from pyswarm.manager.features.volumes.sets import services_using
-from pyswarm.manager.store.changes import Change
+from pyswarm.manager.store.changes import Change, NewId
 from pyswarm.manager.store.kinds import nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
@@ -26,8 +26,6 @@ from pyswarm.proto.model.volumes import (
     PoolAction,
     VolumeOperation,
 )
-
-NewId = Callable[[], str]
 
 
 def new_cluster_volume(

@@ -3,18 +3,18 @@
 from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.jobs import standby_interval
-from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
-from pyswarm.manager.features.volumes.cluster.snapshots import expired_snapshots
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     is_settled,
     with_cluster,
     with_job,
     without_snapshot,
 )
+from pyswarm.manager.core.volumes.copies import with_copies
+from pyswarm.manager.features.volumes.cluster.jobs import standby_interval
+from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
+from pyswarm.manager.features.volumes.cluster.snapshots import expired_snapshots
 from pyswarm.manager.features.volumes.cluster.status import volume_problems
-from pyswarm.manager.features.volumes.copies import with_copies
 from pyswarm.manager.features.volumes.transitions import clear_elapsed_delay
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

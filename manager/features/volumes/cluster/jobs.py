@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from pyswarm.common.specs.cluster_volumes import cluster_options
-from pyswarm.manager.features.volumes.cluster.state import cluster_of, current_operation, is_healthy, is_usable
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, current_operation, is_healthy, is_usable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import (
     ManagedVolume,

@@ -7,8 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.features.volumes.cluster.builders import marked_for_removal
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     SCHEDULE_REASON,
     cluster_of,
     is_healthy,
@@ -19,13 +18,14 @@ from pyswarm.manager.features.volumes.cluster.state import (
     with_standby,
     without_expiry,
 )
-from pyswarm.manager.features.volumes.copies import (
+from pyswarm.manager.core.volumes.copies import (
     name_of_node,
     new_copy,
     replacement_reason,
     with_copies,
     without_copy,
 )
+from pyswarm.manager.features.volumes.cluster.builders import marked_for_removal
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import (
     CopyState,

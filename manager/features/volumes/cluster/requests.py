@@ -10,18 +10,7 @@ from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Need
 from pyswarm.manager.core.ownership.volume_names import VolumeUse
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes import lookup
-from pyswarm.manager.features.volumes.cluster.builders import (
-    NewId,
-    marked_for_removal,
-    new_cluster_volume,
-    replacing_operation,
-    start_snapshot,
-    with_options,
-)
-from pyswarm.manager.features.volumes.cluster.pools import PoolReports
-from pyswarm.manager.features.volumes.cluster.standbys import cluster_set, failover_node
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     SNAPSHOTS_MAX,
     check_options_storable,
     cluster_of,
@@ -30,13 +19,23 @@ from pyswarm.manager.features.volumes.cluster.state import (
     may_fail_over,
     without_snapshot,
 )
-from pyswarm.manager.features.volumes.copies import name_of_node
-from pyswarm.manager.features.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
-from pyswarm.manager.features.volumes.records import start_changes
+from pyswarm.manager.core.volumes.copies import name_of_node
+from pyswarm.manager.core.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
+from pyswarm.manager.features.volumes import lookup
+from pyswarm.manager.features.volumes.cluster.builders import (
+    marked_for_removal,
+    new_cluster_volume,
+    replacing_operation,
+    start_snapshot,
+    with_options,
+)
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.standbys import cluster_set, failover_node
+from pyswarm.manager.features.volumes.operations import start_changes
 from pyswarm.manager.features.volumes.sets import nodes_with_volume, services_using, tasks_using
 from pyswarm.manager.features.volumes.transitions import plan_takeover
 from pyswarm.manager.hidden_names import mask_names
-from pyswarm.manager.store.changes import Create, Delete, Plan, Update
+from pyswarm.manager.store.changes import Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot

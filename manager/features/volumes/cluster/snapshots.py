@@ -10,13 +10,13 @@ from typing import Final
 from pyswarm.common.restic.retention import ids_kept_by_rules, parse_keep
 from pyswarm.common.specs.cluster_volumes import SCHEDULED_SNAPSHOTS_MAX, cluster_options
 from pyswarm.common.values.cron import next_run_time
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
-from pyswarm.manager.features.volumes.cluster.builders import NewId, start_snapshot
+from pyswarm.manager.core.volumes.cluster_state import SCHEDULE_REASON, cluster_of, is_healthy, with_cluster
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
+from pyswarm.manager.features.volumes.cluster.builders import start_snapshot
 from pyswarm.manager.features.volumes.cluster.standbys import cluster_set
-from pyswarm.manager.features.volumes.cluster.state import SCHEDULE_REASON, cluster_of, is_healthy, with_cluster
-from pyswarm.manager.features.volumes.records import node_refusal, operation_on
+from pyswarm.manager.features.volumes.operations import node_refusal, operation_on
 from pyswarm.manager.features.volumes.schedule import RECORDS_PER_PLAN_MAX
-from pyswarm.manager.store.changes import Change, Plan
+from pyswarm.manager.store.changes import Change, NewId, Plan
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.spec import CronSchedule

@@ -10,18 +10,18 @@ from typing import Final
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.specs.cluster_volumes import cluster_options
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
+from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
-from pyswarm.manager.features.reboots.state import rebooting_node_ids
-from pyswarm.manager.features.volumes.cluster.jobs import standby_interval
-from pyswarm.manager.features.volumes.cluster.pools import PoolReports
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     find_cluster_volume,
     is_settled,
     with_cluster,
     with_standby,
 )
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
+from pyswarm.manager.features.volumes.cluster.jobs import standby_interval
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.features.volumes.schedule import RECORDS_PER_PLAN_MAX
 from pyswarm.manager.store.changes import Plan, Update

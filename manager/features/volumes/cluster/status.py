@@ -5,21 +5,21 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.rules.pool_space import LOW_PERCENT
 from pyswarm.common.specs.cluster_volumes import cluster_options
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
-from pyswarm.manager.features.volumes.cluster.snapshots import next_snapshot_at
-from pyswarm.manager.features.volumes.cluster.space import largest_volumes, pool_status
-from pyswarm.manager.features.volumes.cluster.standbys import cluster_set, failover_node, is_spread
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     current_operation,
     has_failed_primary,
     is_healthy,
     may_fail_over,
 )
-from pyswarm.manager.features.volumes.copies import name_of_node
-from pyswarm.manager.features.volumes.data_sources import newer_than_standby, recovery_remedy
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
+from pyswarm.manager.core.volumes.copies import name_of_node
+from pyswarm.manager.core.volumes.data_sources import newer_than_standby, recovery_remedy
+from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
+from pyswarm.manager.features.volumes.cluster.snapshots import next_snapshot_at
+from pyswarm.manager.features.volumes.cluster.space import largest_volumes, pool_status
+from pyswarm.manager.features.volumes.cluster.standbys import cluster_set, failover_node, is_spread
 from pyswarm.manager.features.volumes.results import TEXT_LENGTH_MAX
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, PoolAction

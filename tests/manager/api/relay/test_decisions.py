@@ -6,9 +6,9 @@ import pytest
 from lib.builders import a_node, a_revision, a_service, a_task
 
 from pyswarm.common.rpc.relay import CHUNK_BYTES
+from pyswarm.manager.api.access.relay import check_permitted, rule_of_request
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.relay.budget import BYTE_SECONDS, MESSAGE_SECONDS, RelayBudget
-from pyswarm.manager.api.relay.permissions import check_permitted, rule_of_request
 from pyswarm.manager.api.relay.targets import choose_task
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS
 from pyswarm.manager.core.clock.agreement import SETTLE_SECONDS
 from pyswarm.manager.core.clock.cluster_clock import ClusterClock
-from pyswarm.manager.core.clock.monitor import ClockMonitor
 from pyswarm.manager.core.dispatcher.clock_skew import CLEAR_AFTER_SECONDS
+from pyswarm.manager.member.clock_monitor import ClockMonitor
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.states import NodeState

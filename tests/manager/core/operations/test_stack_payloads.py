@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.manager.core.operations.secret_rotation import prune_payloads, rotate_payload
-from pyswarm.manager.core.operations.secrets import newest_secret
 from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.model.objects import KEEP_WITH_VOLUMES_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, FileTarget, SecretReference, SecretSpec

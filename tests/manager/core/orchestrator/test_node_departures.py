@@ -6,13 +6,8 @@ import pytest
 from lib.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline
-from pyswarm.manager.core.orchestrator.moves.node_departures import (
-    NEVER_JOINED_SECONDS,
-    remove_if_dead,
-    request_drain,
-    tasks_left_on,
-)
+from pyswarm.manager.core.operations.dead_nodes import NEVER_JOINED_SECONDS, remove_if_dead
+from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline, request_drain, tasks_left_on
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot

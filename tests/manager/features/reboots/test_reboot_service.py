@@ -7,7 +7,7 @@ from lib.builders import a_node
 from lib.timeouts import TIMEOUT_SECONDS
 from lib.user_cluster import UserCluster, user_cluster
 
-from pyswarm.manager.features.reboots.state import current_operation
+from pyswarm.manager.core.tasks.node_reboots import current_operation
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import reboots_pb2 as pb

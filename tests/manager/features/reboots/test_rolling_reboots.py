@@ -12,13 +12,13 @@ from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_node
 from pyswarm.manager.api.explain.reboots import reboot_events
+from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import remove_node
-from pyswarm.manager.core.orchestrator.moves.node_departures import remove_if_dead
+from pyswarm.manager.core.tasks.node_reboots import reboot_request, rebooting_node_ids
 from pyswarm.manager.features.reboots.alerts import reboot_alerts
 from pyswarm.manager.features.reboots.checks import cluster_health
 from pyswarm.manager.features.reboots.planner import WAIT_SECONDS
 from pyswarm.manager.features.reboots.requests import set_window
-from pyswarm.manager.features.reboots.state import reboot_request, rebooting_node_ids
 from pyswarm.manager.features.reboots.window import window_start
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.raft.port import Member

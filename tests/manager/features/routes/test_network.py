@@ -9,7 +9,7 @@ from pyswarm.manager.api.explain.verdicts import node_groups
 from pyswarm.manager.core.allocator.addresses import AddressTable
 from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
-from pyswarm.manager.features.routes.network import (
+from pyswarm.manager.core.references.proxy_network import (
     PROXY_NETWORK,
     ensure_proxy_network,
     with_proxy_network,

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.manager.core.operations.network_removal import plan_cleanup
 from pyswarm.manager.core.operations.services import remove_service, update_service
 from pyswarm.manager.core.orchestrator.updates.rolling_update import start_rollback
-from pyswarm.manager.features.routes.network import backend_address
+from pyswarm.manager.core.references.proxy_network import backend_address
 from pyswarm.manager.features.routes.proxy_plan import ProxyPlan, plan_proxy
 from pyswarm.manager.features.routes.settings import update_proxy
 from pyswarm.manager.features.routes.status import proxy_problem

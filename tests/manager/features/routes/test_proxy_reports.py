@@ -9,10 +9,10 @@ from lib.route_api import RouteApi, proxy_node, routed
 from msgspec.structs import replace
 
 from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.core.references.proxy_network import backend_address
 from pyswarm.manager.features.routes import proxy_reports
 from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.routes.haproxy.maps import route_id
-from pyswarm.manager.features.routes.network import backend_address
 from pyswarm.manager.features.routes.request_log import RequestLog
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import NotFound

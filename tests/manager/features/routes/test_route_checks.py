@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.path_queries import PathQueries
-from pyswarm.manager.features.routes.network import backend_address
+from pyswarm.manager.core.references.proxy_network import backend_address
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import NotUpgradedYet

@@ -20,14 +20,13 @@ from pyswarm.manager.core.operations.network_removal import plan_cleanup
 from pyswarm.manager.core.operations.services import remove_service, update_service
 from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.orchestrator.updates.rolling_update import start_rollback
+from pyswarm.manager.core.references.proxy_network import backend_address, with_requested_specs
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
 from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.routes.loop import route_loops
-from pyswarm.manager.features.routes.network import backend_address
-from pyswarm.manager.features.routes.ownership import PROXY_LABEL
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
 from pyswarm.manager.features.routes.status import pending_routes, with_route_facts
 from pyswarm.manager.features.routes.table import all_routes
-from pyswarm.manager.features.routes.writes import with_requested_specs
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, NetworkReference

@@ -7,11 +7,11 @@ from lib.access_api import OPERATOR, SHOP_OPERATOR, in_stack, stack_request
 from lib.route_api import NOW, PROXY, RouteApi, certificate_secret, routed
 from msgspec.structs import replace
 
+from pyswarm.manager.api.access.relay import check_permitted
 from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.audit.operations import describe_write
 from pyswarm.manager.api.explain.events import user_events
-from pyswarm.manager.api.relay.permissions import check_permitted
-from pyswarm.manager.features.routes.ownership import PROXY_LABEL
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
 from pyswarm.manager.features.routes.status import reload_seconds
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied

@@ -7,10 +7,11 @@ from lib.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster
 from lib.volume_world import LOCAL, mounting
 from msgspec.structs import replace
 
+from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import remove_node
-from pyswarm.manager.core.orchestrator.moves.node_departures import remove_if_dead, request_drain
+from pyswarm.manager.core.orchestrator.moves.drain import request_drain
 from pyswarm.manager.core.orchestrator.moves.rebalance import rebalance
-from pyswarm.manager.features.volumes.records import record_for
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.volumes.sets import refusal_of_destination, relocated
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import FailedPrecondition

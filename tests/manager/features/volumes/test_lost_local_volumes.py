@@ -10,12 +10,12 @@ from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.core.operations.services import remove_service
+from pyswarm.manager.core.volumes.copies import new_copy, replacement_reason
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.volumes.api.node_storage import visible_volumes
 from pyswarm.manager.features.volumes.api.volumes import list_volumes
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
-from pyswarm.manager.features.volumes.copies import new_copy, replacement_reason
 from pyswarm.manager.features.volumes.lookup import one_volume
-from pyswarm.manager.features.volumes.records import record_for
 from pyswarm.manager.features.volumes.restore_request import restore
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import FailedPrecondition

@@ -9,7 +9,7 @@ from lib.fakes.task_harness import TaskHarness
 from lib.timeouts import eventually
 from msgspec.structs import replace
 
-from pyswarm.manager.features.routes.network import PROXY_NETWORK
+from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.tasks import connection_draining, network_request

@@ -7,7 +7,7 @@ from lib.access_api import OPERATOR, SHOP_OPERATOR, in_stack
 from lib.route_api import RouteApi, routed
 from msgspec.structs import replace
 
-from pyswarm.manager.core.operations.secrets import newest_secret
+from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.features.routes.certificates import job_process, jobs
 from pyswarm.manager.features.routes.certificates.job_main import execute
 from pyswarm.manager.store.changes import Create

@@ -11,9 +11,9 @@ from random import Random
 import pytest
 from lib.pool_world import LEADER, PoolWorld, database
 
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, is_healthy, with_cluster
 from pyswarm.manager.features.volumes.cluster import phases
 from pyswarm.manager.features.volumes.cluster.requests import fail_over, take_snapshot
-from pyswarm.manager.features.volumes.cluster.state import cluster_of, is_healthy, with_cluster
 from pyswarm.manager.features.volumes.jobs import assigned_jobs, jobs_on
 from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.features.volumes.restore_request import restore

@@ -5,8 +5,8 @@ from lib.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.manager.core.volumes.cluster_state import cluster_of
 from pyswarm.manager.features.volumes.cluster.requests import fail_over, take_snapshot, update
-from pyswarm.manager.features.volumes.cluster.state import cluster_of
 from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.features.volumes.restore_request import restore
 from pyswarm.manager.store.changes import Update

@@ -1,21 +1,17 @@
-"""Find or make the record of a volume, and build the operations that requests and the schedule both start (pure)."""
+"""Build the operations that requests and the schedule both start (pure)."""
 
-import hashlib
-from collections.abc import Iterator, Sequence
-from itertools import count
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.common.restic.repository import volume_repository
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
-from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
-from pyswarm.manager.core.scheduler.volume_relocation import data_node
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.state import current_operation, find_cluster_volume, restore_reading_from
-from pyswarm.manager.features.volumes.data_sources import recovery_remedy
-from pyswarm.manager.store.changes import Change, Create, Update
+from pyswarm.manager.core.volumes.cluster_state import current_operation, find_cluster_volume, restore_reading_from
+from pyswarm.manager.core.volumes.data_sources import recovery_remedy
+from pyswarm.manager.core.volumes.records import create_or_update, find_record
+from pyswarm.manager.store.changes import Change, Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import (
@@ -35,41 +31,6 @@ _FIRST_PHASES: Final = {
     OperationKind.SNAPSHOT: OperationPhase.RUNNING,
     OperationKind.FAILOVER: OperationPhase.FETCHING,
 }
-
-
-def find_record(snapshot: Snapshot, name: str, node_id: str) -> ManagedVolume | None:
-    records = (with_current_node(snapshot, vol) for vol in snapshot.found_by(ManagedVolume, "volume", name))
-    return next((record for record in records if record.node_id == node_id), None)
-
-
-def record_for(snapshot: Snapshot, name: str, node_id: str, known_node_name: str = "") -> ManagedVolume:
-    """Return the volume's record, or a new one that `create_or_update` will create."""
-    if (record := find_record(snapshot, name, node_id)) is not None:
-        return record
-    node = snapshot.node(node_id)
-    id = next(id for id in _ids_for(name, node_id) if snapshot.find(ManagedVolume, id) is None)
-    return ManagedVolume(id, name=name, node_id=node_id, node_name=node_name(node) if node else known_node_name)
-
-
-def _ids_for(name: str, node_id: str) -> Iterator[str]:
-    """Yield candidate record ids. An id is taken if its volume has moved away.
-
-    They are not random, so that two writers that create the same record conflict, and so that a cluster restored from
-    an older state finds the volume's repository.
-    """
-    for number in count():
-        digest = hashlib.sha256(f"{name} {node_id} {number}".encode()).digest()
-        yield encode_base36(int.from_bytes(digest[:16]), ID_LENGTH)
-
-
-def with_current_node(snapshot: Snapshot, volume: ManagedVolume) -> ManagedVolume:
-    """Update the record's node if it was renamed, or has rejoined and is labelled as having its old volumes."""
-    node = data_node(snapshot, volume.node_id)
-    return volume if node is None else replace(volume, node_id=node.id, node_name=node_name(node))
-
-
-def create_or_update(snapshot: Snapshot, volume: ManagedVolume) -> Change:
-    return Create(volume) if snapshot.find(ManagedVolume, volume.id) is None else Update(volume)
 
 
 def operation_on(snapshot: Snapshot, name: str, node_id: str) -> VolumeOperation | None:

@@ -2,7 +2,7 @@
 
 Every message that tells a user how to get a volume's data back takes its text from here, for both drivers. The order
 is: steps that lose no write; then the standby, retained copies and backups, newest data first.
-Which node a slot's data is on is decided in scheduler/volume_locations.py.
+Which node a slot's data is on is decided in core/volumes/locations.py.
 """
 
 from collections.abc import Iterable, Iterator
@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.task_waits import lost_volumes
 from pyswarm.common.values.human import utc_time
-from pyswarm.manager.core.scheduler.volume_locations import reattach_command
-from pyswarm.manager.core.scheduler.volume_relocation import data_node
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.state import cluster_of, has_failed_primary, with_cluster
-from pyswarm.manager.features.volumes.copies import is_replaced_data, name_of_node, was_left_by_move
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, has_failed_primary, with_cluster
+from pyswarm.manager.core.volumes.copies import is_replaced_data, name_of_node, was_left_by_move
+from pyswarm.manager.core.volumes.locations import reattach_command
+from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node

@@ -10,7 +10,14 @@ from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
-from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeCopy, VolumeOperation
+from pyswarm.proto.model.volumes import (
+    BackupPolicy,
+    CopyState,
+    ManagedVolume,
+    OperationKind,
+    VolumeCopy,
+    VolumeOperation,
+)
 
 _REPLACED_BY: Final = {
     OperationKind.MOVE: ReasonCode.MOVED,
@@ -74,3 +81,8 @@ def write_after_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> Change:
     if not volume.copies and stored is not None and is_only_for_cleanup(snapshot, stored):
         return Delete("volume", volume.id, volume.version)
     return Update(volume)
+
+
+def only_copies(record: ManagedVolume) -> ManagedVolume:
+    """Return the record of a removed volume that still has retained copies."""
+    return replace(record, former_node_ids=(), relocated_at=0.0, policy=BackupPolicy(), policy_since=0.0)

@@ -13,21 +13,21 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_mounts, cluster_options
 from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter
-from pyswarm.manager.core.scheduler.cluster_users import failed_operations, is_created
 from pyswarm.manager.core.scheduler.filters import READY, explain, refusal
 from pyswarm.manager.core.scheduler.least_loaded import PlacementResult
-from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.volume_holds import converted_volume_wait, hold_of, start_holds
-from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations, keeps_data, volumes_of
-from pyswarm.manager.core.scheduler.volume_placement import (
+from pyswarm.manager.core.scheduler.mounts.holds import converted_volume_wait, hold_of, start_holds
+from pyswarm.manager.core.scheduler.mounts.placement import (
     VolumeNode,
     destination_of,
     last_tasks_by_slot,
     unready_state,
     waits_for_writer,
 )
+from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.state import cluster_of, find_cluster_volume, is_healthy
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, is_healthy
+from pyswarm.manager.core.volumes.cluster_users import failed_operations, is_created
+from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data, volumes_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.reasons import ReasonCode, Why

@@ -1,15 +1,15 @@
 """Which nodes have data in a named volume, whichever service wrote it (pure except for its cache).
 
 The evidence is the `VolumeHome` records and the tasks that mount the volume, both found through indexes of the store,
-and corrected for moves and restores (`volume_relocation.py`).
-Whether a task then goes to such a node, or waits for it, is decided in `volume_placement.py`. The predicates on
-a task's mounts are here, so that the dispatcher can use them without importing the scheduler.
+and corrected for moves and restores (`relocation.py`).
+Whether a task then goes to such a node, or waits for it, is decided in `scheduler/mounts/placement.py`. The predicates
+on a task's mounts are here, so that the dispatcher can use them without importing the scheduler.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import IntEnum
 from heapq import nsmallest
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.volume_options import (
@@ -19,15 +19,12 @@ from pyswarm.common.specs.volume_options import (
     is_node_local_volume,
 )
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.scheduler.volume_relocation import data_node, placed_at, relocated_volumes, relocation_of
+from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocated_volumes, relocation_of
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState, VolumePolicy
-
-if TYPE_CHECKING:
-    from pyswarm.manager.core.scheduler.single_node import VolumeGroups
 
 NAMES_MAX = 3
 """The maximum number of nodes that a message lists by name."""
@@ -58,8 +55,8 @@ class VolumeLocations:
         self.snapshot = snapshot
         self._cache: dict[str, Location | None] = {}
         self._tasks: dict[str, Mapping[str, list[Task]]] = {}
-        self.groups: VolumeGroups | None = None
-        """The cache of `single_node.py`, which is valid for as long as this one."""
+        self.groups: object = None
+        """The cache of scheduler/mounts/single_node.py, which is valid for as long as this one."""
 
     def of(self, volume: str) -> Location | None:
         """Return where a volume has data, or None if no service is known to have used it."""

@@ -12,7 +12,7 @@ from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.control.writes import spec_depends_on_others
 from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack
-from pyswarm.manager.features.volumes.cluster.state import cluster_of
+from pyswarm.manager.core.volumes.cluster_state import cluster_of
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.codec.messages import to_message

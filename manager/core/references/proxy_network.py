@@ -4,19 +4,23 @@ The network has a fixed id, by which the dispatcher and the agents recognize it:
 only the tasks of the service `PROXY_NAME` open connections. It is removed like any other network.
 """
 
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator.network_usage import may_still_run, tasks_on
 from pyswarm.manager.core.allocator.subnets import SubnetAllocator
+from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.core.tasks.network_support import NetworkRequirement, why_unsupported
 from pyswarm.manager.store.changes import Change, Create, Update
+from pyswarm.manager.store.formats import NotUpgradedYet, can_store
+from pyswarm.manager.store.kinds import YES, name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.networks import ENCRYPTED_OPTION, HOST, NONE, PROXY_NETWORK_ID, NetworkReference, NetworkSpec
 from pyswarm.proto.model.objects import Network, Service
-from pyswarm.proto.model.routes import PROXY_NAME
+from pyswarm.proto.model.routes import PROXY_NAME, Proxy, ProxySpec
 from pyswarm.proto.model.spec import ServiceSpec
 
 PREFIX_LENGTH: Final = 16
@@ -75,6 +79,55 @@ def attached_services(snapshot: Snapshot) -> list[Service]:
 def backend_address(service: Service) -> str:
     """Return the virtual IP at which the proxy reaches a service, or "" if it has none."""
     return next((vip.address for vip in service.virtual_addresses if vip.network_id == PROXY_NETWORK_ID), "")
+
+
+def has_routes(snapshot: Snapshot) -> bool:
+    return bool(snapshot.ids_by(Service, "routed", YES))
+
+
+def has_routes_after(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> bool:
+    """Return whether the cluster has a route once these specs are written."""
+    names = {name_key(spec.name) for spec in specs}
+    return any(spec.endpoint_spec.routes for spec in specs) or any(
+        name_key(service.spec.name) not in names for service in routed_services(snapshot)
+    )
+
+
+def routed_services(snapshot: Snapshot) -> tuple[Service, ...]:
+    return snapshot.found_by(Service, "routed", YES)
+
+
+def proxy_settings(snapshot: Snapshot) -> ProxySpec:
+    """Return what `proxy update` has set, without defaults."""
+    proxy = snapshot.find(Proxy, PROXY_NAME)
+    return ProxySpec() if proxy is None else proxy.spec
+
+
+def joins_proxy_network(spec: ServiceSpec) -> bool:
+    return bool(spec.endpoint_spec.routes) or is_managed(spec)
+
+
+def as_requested(spec: ServiceSpec) -> ServiceSpec:
+    """Return a spec without the network that the managers add to it."""
+    is_attached = joins_proxy_network(spec) or PROXY_NETWORK in spec.task_template.networks
+    return without_proxy_network(spec) if is_attached else spec
+
+
+def with_requested_specs(service: Service) -> Service:
+    """Return a service as the API shows it: clients compare its specs with their files, and send them back."""
+    spec, previous = as_requested(service.spec), service.previous_spec and as_requested(service.previous_spec)
+    is_same = spec is service.spec and previous is service.previous_spec
+    return service if is_same else replace(service, spec=spec, previous_spec=previous)
+
+
+def prepare_proxy_network(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> tuple[Snapshot, tuple[Change, ...]]:
+    """Create the proxy's network if a spec needs it. Return the snapshot with these changes, and the changes."""
+    if not any(spec.endpoint_spec.routes for spec in specs):
+        return snapshot, ()
+    if not can_store(snapshot, "EndpointSpec.routes"):
+        raise NotUpgradedYet("a route is not available until all managers are upgraded")
+    changes = ensure_proxy_network(snapshot, is_encrypted=proxy_settings(snapshot).is_encrypted)
+    return snapshot.with_changes(changes, version=snapshot.version + 1) if changes else snapshot, changes
 
 
 def _check_nodes_can_encrypt(snapshot: Snapshot) -> None:

@@ -5,14 +5,13 @@ data.
 """
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
-from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.cluster_volumes import (
     INSTALL_REMEDY,
     cluster_mounts,
@@ -24,21 +23,20 @@ from pyswarm.common.specs.cluster_volumes import (
     is_cluster_mount,
     is_existing_cluster_mount,
 )
-from pyswarm.common.specs.volume_options import is_named_volume, is_node_local_volume
-from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
 from pyswarm.common.values.volume_name import check_volume_name
-from pyswarm.manager.core.scheduler.cluster_users import ClusterUsers, is_created, slot_numbers
-from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations, name_list
 from pyswarm.manager.core.tasks.placement import satisfies
-from pyswarm.manager.features.volumes.cluster.state import (
+from pyswarm.manager.core.volumes.cluster_state import (
     check_options_storable,
     cluster_of,
     find_cluster_volume,
     with_cluster,
 )
-from pyswarm.manager.features.volumes.data_sources import recovery_remedy
-from pyswarm.manager.features.volumes.records import record_for
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, is_created, named_mounts, slot_numbers
+from pyswarm.manager.core.volumes.data_sources import recovery_remedy
+from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -67,13 +65,6 @@ def cluster_volume_steps(snapshot: Snapshot, changes: Sequence[Change]) -> list[
     if not any(snapshot.count("volume") or has_cluster_mount(obj.spec.task_template) for obj in services):
         return []
     return _Deployment(snapshot, snapshot.with_changes(changes, version=snapshot.version + 1)).steps(services)
-
-
-def named_mounts(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, Mount]]:
-    """Yield the names of the volumes of any driver that the service's slots mount."""
-    for mount in filter(is_named_volume, mounts_of(service.spec.task_template)):
-        for slot in slot_numbers(snapshot, service) if "{{" in mount.source else (1,):
-            yield expand_placeholders(mount.source, slot_values(service.spec.name, slot)), mount
 
 
 def withdraw_conversion(snapshot: Snapshot, volume: ManagedVolume, users: ClusterUsers) -> Change | None:

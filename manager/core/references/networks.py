@@ -5,8 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator.network_usage import networks_of, present_networks
-from pyswarm.manager.features.routes.network import with_proxy_network, without_proxy_network
-from pyswarm.manager.features.routes.writes import joins_proxy_network
+from pyswarm.manager.core.references.proxy_network import joins_proxy_network, with_proxy_network, without_proxy_network
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot

@@ -3,7 +3,7 @@
 A *group* is the services that such volumes connect, directly or through other services. A task goes to the node that
 has its volumes. If they do not exist yet, it goes to the group's other data; and if there is none, to a node that suits
 all services of the group, since the first placement decides for all of them. Nothing is stored: the evidence is that of
-`volume_locations.py`. `volume_placement.py` sends tasks to the chosen node, or lets them wait for it.
+`core/volumes/locations.py`. `placement.py` sends tasks to the chosen node, or lets them wait for it.
 """
 
 from collections import defaultdict
@@ -21,8 +21,8 @@ from pyswarm.manager.core.scheduler.filters import (
     missing_resources,
 )
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
-from pyswarm.manager.core.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost, satisfies
+from pyswarm.manager.core.volumes.locations import Evidence, VolumeLocations, local_volumes
 from pyswarm.proto.model.objects import Node, Revision, Service, revision_id
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
@@ -158,7 +158,7 @@ class VolumeGroups:
 
 
 def groups_of(locations: VolumeLocations) -> VolumeGroups:
-    if locations.groups is None:
+    if not isinstance(locations.groups, VolumeGroups):
         locations.groups = VolumeGroups(locations)
     return locations.groups
 

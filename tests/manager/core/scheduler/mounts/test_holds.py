@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.core.dispatcher.assignments import service_volumes_on
+from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import remove_node
-from pyswarm.manager.core.orchestrator.moves.node_departures import remove_if_dead
 from pyswarm.manager.features.volumes import sets
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition

@@ -1,46 +1,21 @@
-"""Recognize the objects that the leader maintains for routes, and keep API callers from changing them (pure).
-
-They are recognized by labels that no caller may set, so a user's object of the same name is never taken over.
-"""
+"""Keep API callers from editing, imitating or mounting the objects that the leader maintains for routes (pure)."""
 
 from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.features.routes.table import proxy_settings
+from pyswarm.manager.core.references.proxy_network import proxy_settings
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, check_unmanaged, is_managed
 from pyswarm.manager.store.changes import Change, Delete, Expect
 from pyswarm.manager.store.kinds import KIND_OF, YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.objects import Config, Secret, Service
-from pyswarm.proto.model.routes import CERTIFICATE_LABEL, PROXY_NAME, HostCertificate
-from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec, payload_ids_of
-
-PROXY_LABEL: Final = "pyswarm.proxy"
-
-MANAGED_REMEDY: Final = (
-    "Change the proxy with `pyswarm proxy update`. It is removed with the last route: see `pyswarm route ls`."
-)
+from pyswarm.proto.model.routes import CERTIFICATE_LABEL, HostCertificate
+from pyswarm.proto.model.spec import ServiceSpec, payload_ids_of
 
 _MANAGED_TYPES: Final = (Service, Secret, Config)
-
-
-def is_managed(spec: ServiceSpec | SecretSpec | ConfigSpec) -> bool:
-    return PROXY_LABEL in spec.labels or CERTIFICATE_LABEL in spec.labels
-
-
-def proxy_service(snapshot: Snapshot) -> Service | None:
-    service = snapshot.service_by_name(PROXY_NAME)
-    return service if service is not None and is_managed(service.spec) else None
-
-
-def check_unmanaged(subject: Service | Secret | Config) -> None:
-    """Raise PermissionDenied for an object that only the leader may change, remove or mount."""
-    if is_managed(subject.spec):
-        raise PermissionDenied(
-            f"{KIND_OF[type(subject)].name} {subject.spec.name} is managed by pyswarm for routes", remedy=MANAGED_REMEDY
-        )
 
 
 def check_callers_changes(snapshot: Snapshot, changes: Iterable[Change]) -> None:

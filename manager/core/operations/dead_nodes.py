@@ -1,7 +1,4 @@
-"""Nodes that leave without an administrator: self-drain, and automatic removal of nodes that stay down (pure).
-
-operations/nodes.py plans the removal itself, and drain.py moves tasks off a drained node.
-"""
+"""Decide whether a node that stays down is removed automatically (pure). nodes.py plans the removal itself."""
 
 from collections.abc import Collection
 
@@ -10,52 +7,23 @@ from msgspec.structs import replace
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.common.rules.state_reasons import node_reason
 from pyswarm.manager.core.operations.nodes import remove_node, volume_operation_on
-from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline
-from pyswarm.manager.core.scheduler.cluster_users import cluster_volumes_on
-from pyswarm.manager.core.scheduler.volume_locations import is_pinned_to_data, local_volumes
-from pyswarm.manager.core.scheduler.volume_relocation import placed_at, relocation_of
+from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.reboots.state import is_awaited
+from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
+from pyswarm.manager.core.volumes.locations import is_pinned_to_data, local_volumes
+from pyswarm.manager.core.volumes.relocation import placed_at, relocation_of
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import NodeRemoved, NotFound
 from pyswarm.proto.model.objects import Node, Task, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode, Why
-from pyswarm.proto.model.states import Availability, Role, TaskState
+from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.volumes import ManagedVolume
 
 NEVER_JOINED_SECONDS = 2 * STARTUP_SECONDS_MAX
 """After this long, a machine has abandoned its join attempt and discarded its key. A join has two waits: one for a
 manager and one for a session.
 """
-
-_DEADLINE_JITTER_SECONDS = 1.0
-"""The tolerance for comparing deadlines, which shift slightly when a request is repeated."""
-
-
-def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, now: float) -> Plan:
-    """Drain a node at its own request, within `seconds` or else its drain timeout. Raises NotFound.
-
-    A drain in progress can only be shortened, so a repeated request changes nothing.
-    """
-    node = snapshot.node(node_id)
-    if node is None:
-        raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
-    is_drained = node.spec.availability is Availability.DRAIN
-    # Only a timeout of 0 stops tasks whose cluster volumes are still being copied.
-    aborts_copy = seconds == 0 and node.spec.drain_timeout_seconds and cluster_volumes_on(snapshot, node_id)
-    meets_deadline = seconds is None or drain_deadline(node) <= now + seconds + _DEADLINE_JITTER_SECONDS
-    if is_drained and meets_deadline and not aborts_copy:
-        return Plan()
-    timeout = node.spec.drain_timeout_seconds if seconds is None else seconds
-    spec = replace(node.spec, availability=Availability.DRAIN, drain_timeout_seconds=timeout)
-    return Plan((Update(replace(node, spec=spec, availability_since=now)),), why="it is about to leave")
-
-
-def tasks_left_on(snapshot: Snapshot, node_id: str) -> int:
-    """Return how many tasks are running or starting on a node."""
-    return sum(TaskState.ASSIGNED <= task.state <= TaskState.RUNNING for task in snapshot.tasks_of_node(node_id))
 
 
 def remove_if_dead(

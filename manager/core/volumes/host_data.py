@@ -1,4 +1,4 @@
-"""Find the node on which each slot has written its host paths (pure), for volume_placement.py.
+"""Find the node on which each slot has written its host paths (pure), for scheduler/mounts/placement.py.
 
 Unlike a volume, a host path never makes a task wait: the administrator may have mounted the same storage on each node.
 """
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from pyswarm.common.rules.host_data import host_data_paths, preferred_host_paths
-from pyswarm.manager.core.scheduler.volume_locations import has_run, volume_location_id
+from pyswarm.manager.core.volumes.locations import has_run, volume_location_id
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Task, VolumeHome
 from pyswarm.proto.model.spec import ServiceSpec

@@ -19,9 +19,9 @@ from pyswarm.common.rules.mount_claims import (
 )
 from pyswarm.common.specs.volume_options import is_cluster_mount, single_node_volumes
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
-from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations, local_volumes
 from pyswarm.manager.core.tasks.conditions import cannot_have_started
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.locations import VolumeLocations, local_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.objects import Revision, Service, Task

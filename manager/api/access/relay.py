@@ -40,7 +40,7 @@ _RULES: Final[Mapping[str, OperationRule]] = {
 }
 
 IMAGE_ACTIONS: Final[Mapping[str, str]] = {"build": "image.build", "load": "image.load"}
-"""The operations that concern no task, with their audit actions. images.py has their rules."""
+"""The operations that concern no task, with their audit actions. relay/images.py has their rules."""
 
 
 def rule_of_request(request: pb.RelayRequest) -> OperationRule:

@@ -1,4 +1,4 @@
-"""What other parts of the manager need to know about a rolling reboot (pure, and cheap to import)."""
+"""Read from the store which node is away for a rolling reboot (pure). manager/features/reboots carries it out."""
 
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot

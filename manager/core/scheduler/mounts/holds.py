@@ -9,11 +9,11 @@ from typing import NamedTuple
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_mounts
 from pyswarm.common.specs.volume_options import single_node_volumes
-from pyswarm.manager.core.scheduler.cluster_users import is_created
-from pyswarm.manager.core.scheduler.single_node import groups_of
-from pyswarm.manager.core.scheduler.volume_locations import VolumeLocations, local_volumes, name_on_node
+from pyswarm.manager.core.scheduler.mounts.single_node import groups_of
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_users import is_created
+from pyswarm.manager.core.volumes.locations import VolumeLocations, local_volumes, name_on_node
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Task

@@ -7,9 +7,9 @@ last ran with these volumes, however loaded that is. If the node does not take i
 constraints exclude it) the task waits, unless its service has the volume policy `empty`, in which case it starts
 elsewhere.
 
-Jobs and services of one replica also follow data that other services wrote (`volume_locations.py`). Tasks wait
-while their volumes are moved or restored (`volume_holds.py`), and then follow them (`volume_relocation.py`). A task
-without such data prefers the node on which it has written host paths (`host_data.py`). For tasks
+Jobs and services of one replica also follow data that other services wrote (`core/volumes/locations.py`). Tasks wait
+while their volumes are moved or restored (`holds.py`), and then follow them (`core/volumes/relocation.py`). A task
+without such data prefers the node on which it has written host paths (`core/volumes/host_data.py`). For tasks
 with single-node volumes, `single_node.py` chooses the node.
 """
 
@@ -29,12 +29,14 @@ from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.core.scheduler.filters import READY, is_ready, refusal
-from pyswarm.manager.core.scheduler.host_data import HostData, HostDataLocations
+from pyswarm.manager.core.scheduler.mounts.holds import VolumeHold, converted_volume_wait, start_holds
+from pyswarm.manager.core.scheduler.mounts.single_node import data_nodes, nodes_by_volume
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, holds_resources
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.scheduler.single_node import data_nodes, nodes_by_volume
-from pyswarm.manager.core.scheduler.volume_holds import VolumeHold, converted_volume_wait, start_holds
-from pyswarm.manager.core.scheduler.volume_locations import (
+from pyswarm.manager.core.tasks.node_reboots import is_awaited
+from pyswarm.manager.core.tasks.placement import is_lost, satisfies
+from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
+from pyswarm.manager.core.volumes.locations import (
     Evidence,
     VolumeLocations,
     follows_volumes,
@@ -48,9 +50,7 @@ from pyswarm.manager.core.scheduler.volume_locations import (
     volumes_of,
     waits_for_data,
 )
-from pyswarm.manager.core.scheduler.volume_relocation import data_node, placed_at, relocated_volumes, relocation_of
-from pyswarm.manager.core.tasks.placement import is_lost, satisfies
-from pyswarm.manager.features.reboots.state import is_awaited
+from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocated_volumes, relocation_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why

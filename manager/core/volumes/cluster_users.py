@@ -1,13 +1,22 @@
 """Find the slots that mount cluster volumes, and the sets of volumes that must stay on one node (pure)."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import NamedTuple
 
-from pyswarm.common.specs.cluster_volumes import SLOTS_MAX, cluster_mounts, has_cluster_mount, slot_count
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.specs.cluster_volumes import (
+    SLOTS_MAX,
+    cluster_mounts,
+    has_cluster_mount,
+    slot_count,
+)
+from pyswarm.common.specs.volume_options import is_named_volume
+from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.spec import Mount, mounts_of
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationPhase, VolumeOperation
 
 
@@ -103,3 +112,10 @@ class ClusterUsers:
                 for name in volumes:
                     by_volume[name].append(VolumeUser(service, slot, volumes, tuple(tasks[slot])))
         return by_volume
+
+
+def named_mounts(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, Mount]]:
+    """Yield the names of the volumes of any driver that the service's slots mount."""
+    for mount in filter(is_named_volume, mounts_of(service.spec.task_template)):
+        for slot in slot_numbers(snapshot, service) if "{{" in mount.source else (1,):
+            yield expand_placeholders(mount.source, slot_values(service.spec.name, slot)), mount
