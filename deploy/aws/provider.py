@@ -42,6 +42,10 @@ _TAGGED_RESOURCES = (
 )
 
 
+def connect(context: ProviderContext) -> "AwsProvider":
+    return AwsProvider(context, AwsApi(context.options.text("region"), profile=context.options.text("profile")))
+
+
 class AwsProvider:
     def __init__(self, context: ProviderContext, api: AwsApi) -> None:
         self._context, self._api, self._report = context, api, context.report

@@ -7,10 +7,9 @@ from pyswarm.deploy.machines.package_requirements import UBUNTU_IS_UNTESTED
 
 
 def _open(context: ProviderContext) -> Provider:
-    from pyswarm.deploy.aws.api import AwsApi
-    from pyswarm.deploy.aws.provider import AwsProvider
+    from pyswarm.deploy.aws.provider import connect
 
-    return AwsProvider(context, AwsApi(context.options.text("region"), profile=context.options.text("profile")))
+    return connect(context)
 
 
 SPEC = ProviderSpec(

@@ -7,11 +7,9 @@ from pyswarm.deploy.machines.package_requirements import UBUNTU_IS_UNTESTED
 
 
 def _open(context: ProviderContext) -> Provider:
-    from pyswarm.deploy.azure.provider.login import Login
-    from pyswarm.deploy.azure.provider.provider import AzureProvider
-    from pyswarm.deploy.azure.provider.rest import Endpoints, RestClient
+    from pyswarm.deploy.azure.provider.login import connect
 
-    return AzureProvider(context, RestClient(Endpoints.of_environment(), Login().token))
+    return connect(context)
 
 
 SPEC = ProviderSpec(

@@ -14,6 +14,8 @@ from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.deploy.boot import files, settings
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.network.firewall.firewall import CLOUD_RULES_FILE
 
 _UNIT = "pyswarm-boot.service"
 
@@ -44,9 +46,6 @@ def enable() -> None:
 
 def fence() -> None:
     """Apply the rules, and save them so that the worker restores them after a ruleset flush."""
-    from pyswarm.worker.kernel.nft import PacketFilter
-    from pyswarm.worker.network.firewall.firewall import CLOUD_RULES_FILE
-
     run = NodePaths.from_environment().run
     run.mkdir(parents=True, exist_ok=True)
     atomic_write(run / CLOUD_RULES_FILE, ISOLATION_RULES, sync=Sync.NONE, mode=0o600)

@@ -131,13 +131,9 @@ def execute(name: str, host: str, command: tuple[str, ...]) -> None:
 @dashboard_options
 @_translate_errors
 def dashboard(name: str, port: int, read_only: bool, no_browser: bool) -> None:
-    from pyswarm.cli.dashboard.backend import Options
     from pyswarm.deploy.lab.dashboard import serve_dashboard
 
-    cluster = Lab.load(name)
-    command = f"pyswarm lab exec{demo.name_option(cluster)} m1 pyswarm"
-    options = Options(port=port, is_read_only=read_only, opens_browser=not no_browser, name=name, command=command)
-    serve_dashboard(cluster, options)
+    serve_dashboard(Lab.load(name), port=port, is_read_only=read_only, opens_browser=not no_browser)
 
 
 @lab.command(help="Power off a host: SIGKILL every process on it. `up` boots it again.", epilog=_example("kill w1"))

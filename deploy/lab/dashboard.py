@@ -14,19 +14,21 @@ from pyswarm.cli.dashboard.backend import Options
 from pyswarm.cli.dashboard.launch import run_dashboard
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import accepts_connections
+from pyswarm.deploy.lab.demo import name_option
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
 from pyswarm.proto.paths import NodePaths
 
 _CHECK_SECONDS: Final = 0.5
 
 
-def serve_dashboard(lab: Lab, options: Options) -> None:
+def serve_dashboard(lab: Lab, *, port: int, is_read_only: bool, opens_browser: bool) -> None:
     """Serve until interrupted. Raises RuntimeError if no manager runs."""
+    name, command = lab.plan.name, f"pyswarm lab exec{name_option(lab)} m1 pyswarm"
+    options = Options(port=port, is_read_only=is_read_only, opens_browser=opens_browser, name=name, command=command)
     with tempfile.TemporaryDirectory(prefix="pyswarm-lab-") as root:
         paths = NodePaths(Path(root))
         paths.manager_socket.parent.mkdir(parents=True)
         if not _link_to_manager(lab, paths.manager_socket):
-            name = lab.plan.name
             raise RuntimeError(f"no manager of lab {name} is running; `pyswarm lab up --name {name}` starts them")
         run(_serve(lab, paths, options))
 

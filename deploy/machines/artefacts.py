@@ -15,8 +15,6 @@ _URL = re.compile(r"(?:https?|s3)://[A-Za-z0-9._~:/?#\[\]@!&()*+,;=%-]{1,2000}")
 _MAGIC_BYTES = {True: b"!<arch>\n", False: b"\x1f\x8b"}
 """The expected first bytes of a package, keyed by whether it is a .deb."""
 _PACKAGE_REMEDY = "Pass the .deb or tarball that `make package` built in dist/ for the machines' Python version."
-_TIMEOUT_SECONDS = 60.0
-_BYTES_MAX = 1024**3
 
 
 def artefact_of(package: str, sha256: str) -> Artefact:
@@ -97,7 +95,12 @@ def stored_copy(artefact: Artefact, directory: Path, *, downloads_locally: bool)
         copy.parent.mkdir(parents=True, exist_ok=True)
         temporary = copy.with_name("part")
         try:
-            _fetch(artefact.url, temporary) if artefact.url else shutil.copyfile(artefact.path, temporary)
+            if artefact.url:
+                from pyswarm.deploy.machines.download import download
+
+                download(artefact.url, temporary)
+            else:
+                shutil.copyfile(artefact.path, temporary)
             if (actual := _digest(temporary)) != artefact.sha256:
                 raise DeployError(
                     f"{artefact.url or artefact.path} has the SHA-256 {actual}, not {artefact.sha256}",
@@ -113,23 +116,3 @@ def prune_packages(artefact: Artefact, directory: Path) -> None:
     for entry in (directory / "packages").glob("*"):
         if entry.name != artefact.sha256:
             shutil.rmtree(entry)
-
-
-def _fetch(url: str, target: Path) -> None:
-    from http.client import HTTPException
-    from urllib.request import urlopen
-
-    from pyswarm.common.pki.client_tls import client_tls_context
-
-    remedy = "Check the URL, or download the package and pass the local file."
-    try:
-        with (
-            urlopen(url, timeout=_TIMEOUT_SECONDS, context=client_tls_context()) as response,
-            target.open("wb") as file,
-        ):
-            while part := response.read(1024**2):
-                file.write(part)
-                if file.tell() > _BYTES_MAX:
-                    raise DeployError(f"{url} exceeds the package size limit of 1 GiB", remedy=remedy)
-    except (OSError, HTTPException, UnicodeError) as error:
-        raise DeployError(f"cannot fetch {url}: {getattr(error, 'reason', error)}", remedy=remedy) from error

@@ -9,12 +9,13 @@ Containers keep running through `stop` and `start`. The node's stored cluster st
 
 import argparse
 import asyncio
-import shutil
 import signal
 import socket
 import struct
 import sys
 
+from pyswarm.cli.client.daemon import ensure_running
+from pyswarm.cli.settings import Settings
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
@@ -45,27 +46,14 @@ async def stop(paths: NodePaths) -> bool:
 
 
 async def start(paths: NodePaths) -> None:
-    from pyswarm.cli.client.daemon import ensure_running
-    from pyswarm.cli.settings import Settings
-
     await ensure_running(Settings(paths))
 
 
 async def clear(paths: NodePaths) -> None:
-    from pyswarm.common.node.settings_file import load_startup_settings
-    from pyswarm.proto.model.networks import DataPath
-    from pyswarm.worker.network.networks import Networks
+    # Not at the top: `stop` must work even if the compiled libraries no longer load.
+    from pyswarm.deploy.package.node_network import remove_network
 
-    if not paths.network_file.exists():
-        return
-    # Otherwise the network would be kept for standalone containers, which have exited.
-    if paths.own_networks.exists():
-        shutil.rmtree(paths.own_networks)
-    network = Networks(paths, load_startup_settings(paths, component="uninstall"), DataPath())
-    try:
-        await network.remove_everything()
-    finally:
-        await network.close()
+    await remove_network(paths)
 
 
 def main() -> None:

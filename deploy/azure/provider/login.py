@@ -7,7 +7,13 @@ from azure.core.exceptions import AzureError
 from azure.identity import AzureCliCredential, ChainedTokenCredential, EnvironmentCredential
 
 from pyswarm.deploy.azure.provider.errors import LOGIN_REMEDY
-from pyswarm.deploy.machines.interface import DeployError
+from pyswarm.deploy.azure.provider.provider import AzureProvider
+from pyswarm.deploy.azure.provider.rest import Endpoints, RestClient
+from pyswarm.deploy.machines.interface import DeployError, ProviderContext
+
+
+def connect(context: ProviderContext) -> AzureProvider:
+    return AzureProvider(context, RestClient(Endpoints.of_environment(), Login().token))
 
 
 class Login:
