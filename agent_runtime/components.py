@@ -1,32 +1,35 @@
-"""Wire up the components that manage a node's containers, for the daemon and for host shutdown (`shutdown.py`).
-
-Like the spawner, the components that run containers (`container_components.py`) are loaded with the first container.
-"""
-
-from __future__ import annotations
+"""Wire up the components that manage a node's containers, for the daemon and for host shutdown (`shutdown.py`)."""
 
 import asyncio
-import fcntl
-import os
 import resource
 import socket
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-import pyseccomp  # noqa: F401 - its import runs ldconfig, and the daemon must not fork once gRPC has threads
 
 from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, limits_of
+from pyswarm.agent_runtime.container.adoption import Adoption
 from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
+from pyswarm.agent_runtime.container.containers import Containers
 from pyswarm.agent_runtime.container.events import Events
+from pyswarm.agent_runtime.container.exits import ExitHandler
 from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
+from pyswarm.agent_runtime.container.launch import Launcher
+from pyswarm.agent_runtime.container.locks import ContainerLocks
+from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
+from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
+from pyswarm.agent_runtime.container.oom_watch import OomWatch
+from pyswarm.agent_runtime.container.prepare import Preparer
+from pyswarm.agent_runtime.container.recovery import discover
 from pyswarm.agent_runtime.container.removal import BackgroundEraser
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
+from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
+from pyswarm.agent_runtime.container.stopping import ContainerStopper
+from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.kernel import mounts, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout
@@ -35,6 +38,7 @@ from pyswarm.agent_runtime.kernel.cgroups.limits import Limits
 from pyswarm.agent_runtime.kernel.cgroups.manager import CgroupPaths, Cgroups
 from pyswarm.agent_runtime.kernel.cgroups.view import CgroupView, make_view
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
+from pyswarm.agent_runtime.kernel.seccomp.filters import SeccompFilters
 from pyswarm.agent_runtime.pool.mounts import PoolMounts
 from pyswarm.agent_runtime.protection.node_protection import NodeProtection
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
@@ -44,21 +48,15 @@ from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.data_root import prepare_data_root
+from pyswarm.common.node.lock_file import try_lock
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.procfs import machine_identity
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.common.values.resolv_conf import DnsDefaults
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.paths import NodePaths
-
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.container.containers import Containers
-    from pyswarm.agent_runtime.container.launch import Launcher
-    from pyswarm.agent_runtime.container.locks import ContainerLocks
-    from pyswarm.agent_runtime.container.prepare import Preparer
-    from pyswarm.agent_runtime.container.stopping import ContainerStopper
-    from pyswarm.agent_runtime.container.update import ContainerUpdater
-    from pyswarm.agent_runtime.container_components import ContainerComponents
 
 INIT_PROGRAM = Path(__file__).parent / "kernel" / "pyswarm-init"
 """The container init (`init: true`), which is built from `_init.c` if a compiler was available."""
@@ -70,13 +68,10 @@ class RuntimeComponents:
 
     paths: NodePaths
     config: NodeSettings
-    tasks: asyncio.TaskGroup
     host: HostInfo
     images: ImageStore
     cgroups: Cgroups
-    cgroup_view: CgroupView | None
     state: StateDirectory
-    eraser: BackgroundEraser
     volumes: Volumes
     mounted: MountedVolumes
     pool_mounts: PoolMounts
@@ -84,41 +79,20 @@ class RuntimeComponents:
     spawner: SpawnerClient
     inventory: Inventory
     protection: NodeProtection
-
-    @cached_property
-    def container_components(self) -> ContainerComponents:
-        from pyswarm.agent_runtime.container_components import ContainerComponents
-
-        return ContainerComponents(self)
-
-    @property
-    def containers(self) -> Containers:
-        return self.container_components.containers
-
-    @property
-    def launcher(self) -> Launcher:
-        return self.container_components.launcher
-
-    @property
-    def locks(self) -> ContainerLocks:
-        return self.container_components.locks
-
-    @property
-    def preparer(self) -> Preparer:
-        return self.container_components.preparer
-
-    @property
-    def stopping(self) -> ContainerStopper:
-        return self.container_components.stopping
-
-    @property
-    def updater(self) -> ContainerUpdater:
-        return self.container_components.updater
+    preparer: Preparer
+    locks: ContainerLocks
+    launcher: Launcher
+    stopping: ContainerStopper
+    updater: ContainerUpdater
+    containers: Containers
+    exits: ExitWatch
+    ooms: OomWatch
 
     def close(self) -> None:
         """Release all resources; containers keep running."""
-        if "container_components" in vars(self):
-            self.container_components.close()
+        self.containers.close()
+        self.exits.close()
+        self.ooms.close()
         self.mounted.close()
         self.pool_mounts.close()
         self.spawner.close()
@@ -129,7 +103,10 @@ async def assemble(
 ) -> RuntimeComponents:
     """Adopt the containers of this root. Raises FailedPrecondition if a running daemon owns them."""
     prepare_data_root(paths, config.data_root)
-    _acquire_daemon_lock(paths)
+    if not try_lock(paths.runtime / "lock"):
+        raise FailedPrecondition(
+            f"another runtime daemon is using {paths.root}", remedy="Stop that daemon, or use another --root."
+        )
     images = open_images()
     _raise_descriptor_limit()
     # A container that runs as the same user must not be able to read this process through /proc.
@@ -150,8 +127,8 @@ async def assemble(
         paths.run / "runtime",
         paths.logs / "spawner.log",
         native=config.native_executor,
-        on_exit=lambda container_id, ended: parts.container_components.exit_handler.on_exit(container_id, ended),
-        on_lost=lambda: parts.container_components.adoption.on_spawner_lost(),
+        on_exit=lambda container_id, ended: exit_handler.on_exit(container_id, ended),
+        on_lost=lambda: adoption.on_spawner_lost(),
     )
     view = make_view(cgroups.layout, cgroups.parent, paths.run / "runtime/cgroup")
     protection = NodeProtection(paths, config, cgroups, partial(_configured_limits, inventory))
@@ -164,35 +141,89 @@ async def assemble(
         links=Path(host.pool_links),
         dedicated_mount=config.volumes_pool,
     )
-    parts = RuntimeComponents(
-        paths=paths,
-        config=config,
-        tasks=tasks,
-        host=host,
-        images=images,
-        cgroups=cgroups,
-        cgroup_view=view,
-        state=state,
-        eraser=BackgroundEraser(tasks),
-        volumes=volumes,
-        mounted=MountedVolumes(volumes, KernelMounter(), Plugins(str(paths.volumes)), tasks),
-        pool_mounts=pool_mounts,
-        apparmor=AppArmorProfiles(HostAppArmor(), SYSTEM_CLOCK),
-        spawner=spawner,
-        inventory=inventory,
-        protection=protection,
+    mounted = MountedVolumes(volumes, KernelMounter(), Plugins(str(paths.volumes)), tasks)
+    apparmor = AppArmorProfiles(HostAppArmor(), SYSTEM_CLOCK)
+    filters, init_layers = SeccompFilters(paths.runtime / "seccomp"), InitLayers(paths.runtime / "init-layers")
+    preparer = Preparer(
+        state, cgroups, filters, volumes, pool_mounts, host, init_layers, apparmor, view, protection.caps
     )
+    persistent_volumes = PersistentVolumes(preparer, inventory, private=Path(host.secrets))
+    locks = ContainerLocks(inventory, tasks)
+    launcher = Launcher(preparer, mounted, spawner, SYSTEM_CLOCK)
+    stopping = ContainerStopper(inventory, locks, cgroups)
+    eraser = BackgroundEraser(tasks)
+    exits = ExitWatch()
+    ooms = OomWatch(cgroups, lambda container_id, kills: exit_handler.on_oom_kill(container_id, kills))
+    exit_handler: ExitHandler = ExitHandler(
+        inventory=inventory,
+        state=state,
+        cgroups=cgroups,
+        launcher=launcher,
+        spawner=spawner,
+        exits=exits,
+        ooms=ooms,
+        clock=SYSTEM_CLOCK,
+        tasks=tasks,
+    )
+    adoption: Adoption = Adoption(
+        inventory=inventory,
+        exit_handler=exit_handler,
+        state=state,
+        cgroups=cgroups,
+        launcher=launcher,
+        spawner=spawner,
+        persistent_volumes=persistent_volumes,
+        clock=SYSTEM_CLOCK,
+        tasks=tasks,
+    )
+    containers = Containers(
+        inventory=inventory,
+        locks=locks,
+        stopping=stopping,
+        exit_handler=exit_handler,
+        launcher=launcher,
+        preparer=preparer,
+        images=images,
+        eraser=eraser,
+        persistent_volumes=persistent_volumes,
+        clock=SYSTEM_CLOCK,
+        tasks=tasks,
+        default_log_driver=LogDriver(config.log_driver, dict(config.log_opts)),
+    )
+
     await spawner.connect(may_start=False)
     stored = state.load_all()
     if stored:  # otherwise the first container starts the spawner, which saves 7 MiB until then
         await spawner.connect()
     if stored or spawner.pid is not None or cgroups.names():  # a previous daemon has left something to adopt or remove
-        parts.container_components.adopt(stored)
-    parts.mounted.adopt({record.id: record.config.mounts for record in inventory.running()})
-    parts.eraser.add_nowait([*state.leftovers(), *volumes.leftovers()])
+        adoption.adopt(discover(stored, owned=spawner.owned, machine=machine_identity()))
+    mounted.adopt({record.id: record.config.mounts for record in inventory.running()})
+    eraser.add_nowait([*state.leftovers(), *volumes.leftovers()])
     pool_mounts.delete_unfinished_pool()
     images.protect_layers(inventory.layers)
-    return parts
+    return RuntimeComponents(
+        paths=paths,
+        config=config,
+        host=host,
+        images=images,
+        cgroups=cgroups,
+        state=state,
+        volumes=volumes,
+        mounted=mounted,
+        pool_mounts=pool_mounts,
+        apparmor=apparmor,
+        spawner=spawner,
+        inventory=inventory,
+        protection=protection,
+        preparer=preparer,
+        locks=locks,
+        launcher=launcher,
+        stopping=stopping,
+        updater=ContainerUpdater(inventory, locks, preparer),
+        containers=containers,
+        exits=exits,
+        ooms=ooms,
+    )
 
 
 def _configured_limits(inventory: Inventory, container_id: str) -> Limits | None:
@@ -211,18 +242,6 @@ def _volume_event_emitter(events: Events) -> Callable[[str, str, str], None]:
             loop.call_soon_threadsafe(emit, action, name, driver)
 
     return emit
-
-
-def _acquire_daemon_lock(paths: NodePaths) -> None:
-    """Hold a lock until the process exits, so that two daemons never manage the same containers."""
-    paths.runtime.mkdir(parents=True, exist_ok=True)
-    descriptor = os.open(paths.runtime / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        raise FailedPrecondition(
-            f"another runtime daemon is using {paths.root}", remedy="Stop that daemon, or use another --root."
-        ) from None
 
 
 def _raise_descriptor_limit() -> None:

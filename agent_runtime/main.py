@@ -19,8 +19,9 @@ import uvloop
 from pyswarm.agent_runtime.builder.servicer import BuilderService
 from pyswarm.agent_runtime.components import RuntimeComponents, assemble
 from pyswarm.agent_runtime.container.images import ImageStore
+from pyswarm.agent_runtime.image.exchange_service import ExchangeService
 from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
-from pyswarm.agent_runtime.image.registry.transport import HttpTransport
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore as RegistryImages
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.service import RuntimeService
@@ -38,8 +39,9 @@ from pyswarm.common.rpc.server import AddServicer, serve_unix
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.v1 import layers_pb2, volume_jobs_pb2
+from pyswarm.proto.v1 import volume_jobs_pb2
 from pyswarm.proto.v1.build_pb2_grpc import add_BuilderServicer_to_server
+from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
 from pyswarm.proto.v1.runtime_pb2_grpc import add_RuntimeServicer_to_server
 
 log = get_logger(__name__)
@@ -73,8 +75,13 @@ def main() -> None:
 
 
 def _registry_images(paths: NodePaths, config: NodeSettings) -> ImageStore:
-    web = HttpTransport(insecure=config.insecure_registries, certificates=paths.registry_certificates)
-    return RegistryImages(paths.runtime, web=web, logins=paths.registry_logins, mirrors=config.registry_mirrors)
+    settings = RegistrySettings(
+        insecure=config.insecure_registries,
+        certificates=paths.registry_certificates,
+        logins=paths.registry_logins,
+        mirrors=config.registry_mirrors,
+    )
+    return RegistryImages(paths.runtime, settings)
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:
@@ -95,14 +102,16 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         inventory, cgroups = parts.inventory, parts.cgroups
         await parts.protection.enforce(parts.spawner.pid)
         image_gc = None
+        services: list[AddServicer] = []
         if isinstance(parts.images, RegistryImages):
             image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
+            exchange = ExchangeService(parts.images.exchange, serves=config.images_peers)
+            services.append(partial(add_LayerExchangeServicer_to_server, exchange))
         service = RuntimeService(parts, image_gc, tasks)
         builder = BuilderService(paths.runtime / "build", config, parts, tasks)
-        services: list[AddServicer] = [
+        services += [
             partial(add_RuntimeServicer_to_server, service),
             partial(add_BuilderServicer_to_server, builder),
-            lazy_service(layers_pb2, "LayerExchange", partial(_exchange_service, parts)),
             lazy_service(volume_jobs_pb2, "VolumeData", partial(_volume_data_service, parts)),
         ]
         server = await serve_unix(paths.runtime_socket, services)
@@ -126,13 +135,8 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         parts.close()
 
 
-def _exchange_service(parts: RuntimeComponents) -> object:
-    from pyswarm.agent_runtime.image.exchange_service import ExchangeService
-
-    return ExchangeService(lambda: parts.images.exchange, serves=parts.config.images_peers)
-
-
 def _volume_data_service(parts: RuntimeComponents) -> object:
+    """Import backups, moves and replication, which only nodes with such volumes use."""
     from pyswarm.agent_runtime.volume.servicer import VolumeDataService
 
     return VolumeDataService(parts, parts.paths.runtime / "restic-cache")

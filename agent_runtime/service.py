@@ -1,22 +1,24 @@
-"""The gRPC servicer of the Runtime service. It raises errors, which common/rpc converts to statuses.
-
-The code for execs, attaching, logs, file copies, statistics and volume listings is imported at the first call that
-needs it.
-"""
+"""The gRPC servicer of the Runtime service. It raises errors, which common/rpc converts to statuses."""
 
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
-from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from pyswarm.agent_runtime.components import RuntimeComponents
+from pyswarm.agent_runtime.container.copy_files import FileCopier
+from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
+from pyswarm.agent_runtime.container.logs.records import log_records
+from pyswarm.agent_runtime.container.mounts.written_files import written_files
+from pyswarm.agent_runtime.container.stats.collector import StatsCollector
+from pyswarm.agent_runtime.disk import Disk
 from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
 from pyswarm.agent_runtime.image.in_use import ImageInUse, used_by
 from pyswarm.agent_runtime.kernel.cgroups.custom import missing_features
+from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.progress import stream_progress
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -27,13 +29,6 @@ from pyswarm.proto.v1 import runtime_pb2_grpc as rpc
 from pyswarm.proto.v1 import types_pb2 as types
 from pyswarm.proto.version import VERSION
 
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.container.copy_files import FileCopier
-    from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
-    from pyswarm.agent_runtime.container.stats.collector import StatsCollector
-    from pyswarm.agent_runtime.disk import Disk
-    from pyswarm.agent_runtime.node_volumes import NodeVolumes
-
 
 class RuntimeService(rpc.RuntimeServicer):
     """Images and containers of this node; `tasks` owns the pulls in progress."""
@@ -41,44 +36,17 @@ class RuntimeService(rpc.RuntimeServicer):
     def __init__(self, parts: RuntimeComponents, image_gc: ImageGcMonitor | None, tasks: asyncio.TaskGroup) -> None:
         self._parts = parts
         self._inventory = parts.inventory
-        self._image_gc = image_gc
         self._images = parts.images
         self._missing_features = sorted(missing_features(parts.cgroups))
         self._cgroup_version = parts.cgroups.layout.version
         self._apparmor = parts.apparmor
         self._host = parts.host
         self._tasks = tasks
-
-    @cached_property
-    def _process_calls(self) -> "ProcessCalls":
-        from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
-
-        parts = self._parts
-        return ProcessCalls(parts.inventory, parts.preparer, parts.spawner, parts.stopping, self._tasks)
-
-    @cached_property
-    def _files(self) -> "FileCopier":
-        from pyswarm.agent_runtime.container.copy_files import FileCopier
-
-        return FileCopier(self._parts.locks, self._parts.preparer, self._parts.mounted)
-
-    @cached_property
-    def _statistics(self) -> "StatsCollector":
-        from pyswarm.agent_runtime.container.stats.collector import StatsCollector
-
-        return StatsCollector(self._inventory, self._parts.cgroups, SYSTEM_CLOCK)
-
-    @cached_property
-    def _volumes(self) -> "NodeVolumes":
-        from pyswarm.agent_runtime.node_volumes import NodeVolumes
-
-        return NodeVolumes(self._parts.volumes, Plugins(str(self._parts.paths.volumes)), self._inventory, self._host)
-
-    @cached_property
-    def _disk(self) -> "Disk":
-        from pyswarm.agent_runtime.disk import Disk
-
-        return Disk(self._images, self._inventory, self._volumes, self._image_gc)
+        self._process_calls = ProcessCalls(parts.inventory, parts.preparer, parts.spawner, parts.stopping, tasks)
+        self._files = FileCopier(parts.locks, parts.preparer, parts.mounted)
+        self._statistics = StatsCollector(parts.inventory, parts.cgroups, SYSTEM_CLOCK)
+        self._volumes = NodeVolumes(parts.volumes, Plugins(str(parts.paths.volumes)), parts.inventory, parts.host)
+        self._disk = Disk(parts.images, parts.inventory, self._volumes, image_gc)
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
         return pb.RuntimeVersion(
@@ -305,8 +273,6 @@ class RuntimeService(rpc.RuntimeServicer):
         return await self._statistics.top(request.id)
 
     async def ListWrittenFiles(self, request: pb.ListWrittenFilesRequest, context: Any) -> types.WrittenFiles:
-        from pyswarm.agent_runtime.container.mounts.written_files import written_files
-
         records = [e.record for e in self._inventory if e.record.config.labels.get("pyswarm.task") == request.task_id]
         return await asyncio.to_thread(written_files, records, self._host)
 
@@ -337,12 +303,9 @@ class RuntimeService(rpc.RuntimeServicer):
 
     def close(self) -> None:
         """Detach from running exec processes; they keep running."""
-        if "_process_calls" in vars(self):
-            self._process_calls.close()
+        self._process_calls.close()
 
     async def ReadLogs(self, request: pb.ReadLogsRequest, context: Any) -> AsyncIterator[pb.LogRecord]:
-        from pyswarm.agent_runtime.container.logs.records import log_records
-
         records = log_records(self._inventory.entry(request.id), request, now=SYSTEM_CLOCK.now())
         async with aclosing(records):
             async for record in records:

@@ -27,6 +27,7 @@ from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.gc.holds import Stack
 from pyswarm.agent_runtime.image.manifest import chain_ids, this_architecture
+from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.image.writer import Hold, image_name
 from pyswarm.agent_runtime.threads import run_to_completion
@@ -44,6 +45,7 @@ class Builder:
     """The state shared by all builds of a daemon."""
 
     store: ImageStore
+    web: HttpTransport
     parts: RuntimeComponents
     directories: BuildDirectories
     relayed: RelayedBuilds
@@ -76,7 +78,7 @@ class Builder:
         options = options_of(request, this_architecture())
         async with AsyncExitStack() as cleanup:
             hold = await cleanup.enter_async_context(self.store.writer.hold_layers())
-            sources = Sources(request, session, self.store.web, directories, cleanup, scratch)
+            sources = Sources(request, session, self.web, directories, cleanup, scratch)
             text = (await sources.dockerfile()).decode("utf-8", "replace")
             dockerfile = await self._in_thread(partial(parse_dockerfile, text, request.dockerfile or "Dockerfile"))
             bases = BaseImages(self.store, session, hold, request)

@@ -32,6 +32,7 @@ from pyswarm.agent_runtime.image.config import normalised_settings
 from pyswarm.agent_runtime.image.layers.overlay_diff import Change, ChangeKind, changes
 from pyswarm.agent_runtime.image.layers.pack_layer import packed
 from pyswarm.agent_runtime.image.manifest import read_json, this_architecture
+from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.image.writer import image_name
 from pyswarm.agent_runtime.kernel.trees import closing_descriptor
@@ -49,6 +50,7 @@ _INHERITED_FIELDS = ("architecture", "variant", "os")
 @dataclass(frozen=True)
 class Committer:
     store: ImageStore
+    web: HttpTransport
     parts: RuntimeComponents
     updater: ContainerUpdater
     directories: BuildDirectories
@@ -147,9 +149,7 @@ class Committer:
         async with self.store.writer.hold_layers() as hold, self.directories.scratch() as scratch:
             file = scratch / "layer"
             await (
-                download(self.store.web, request.address, file, scratch / "tag")
-                if request.address
-                else spool(chunks, file)
+                download(self.web, request.address, file, scratch / "tag") if request.address else spool(chunks, file)
             )
             with file.open("rb") as archive:
                 # An empty tar archive consists only of zeros.

@@ -18,6 +18,7 @@ from pyswarm.agent_runtime.builder.session import BuildSession
 from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.image.content import disk_error
+from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
@@ -52,8 +53,9 @@ class BuildHandlers:
             timeout_seconds=settings.builds_timeout_seconds,
             sample_disks=partial(sample_disks, NodePaths(Path(parts.preparer.host.root)), try_writing=False),
         )
-        self._builder = Builder(store, parts, directories, relayed)
-        self._committer = Committer(store, parts, updater, directories, SYSTEM_CLOCK)
+        web = HttpTransport(store.registry_settings)
+        self._builder = Builder(store, web, parts, directories, relayed)
+        self._committer = Committer(store, web, parts, updater, directories, SYSTEM_CLOCK)
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()
 

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm.agent_runtime.builder.markers import BUILD_LABEL, PAUSED
 from pyswarm.agent_runtime.components import RuntimeComponents
-from pyswarm.agent_runtime.image.registry import lazy_aiohttp
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.log import get_logger
@@ -56,7 +55,6 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
 
     @cached_property
     def _handlers(self) -> "BuildHandlers":
-        lazy_aiohttp.load()  # before the builder imports it directly
         from pyswarm.agent_runtime.builder.handlers import BuildHandlers
 
         return BuildHandlers(self._directory, self._settings, self._parts, self._parts.updater, self._tasks)

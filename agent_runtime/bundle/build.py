@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from pyswarm.agent_runtime.bundle import defaults
+from pyswarm.agent_runtime.bundle.confinement import apply_confinement
 from pyswarm.agent_runtime.bundle.runtime_spec import (
     Capabilities,
     CpuLimit,
@@ -96,8 +97,6 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         annotations={**config.labels, **config.annotations},
     )
     if config.HasField("confinement"):
-        from pyswarm.agent_runtime.bundle.confinement import apply_confinement
-
         spec = apply_confinement(spec, config.confinement, host.capabilities, host.all_cgroups)
     # The init is mounted in /dev, so mounting the host's /dev would hide it.
     may_mount_dev = config.confinement.privileged and not config.init

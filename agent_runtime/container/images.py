@@ -2,12 +2,9 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
-
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.image.exchange import Exchange
 
 
 class LocalImage(Protocol):
@@ -26,9 +23,6 @@ class LocalImage(Protocol):
 
 
 class ImageStore(Protocol):
-    @property
-    def exchange(self) -> "Exchange": ...
-
     async def resolve(self, reference_or_id: str) -> LocalImage:
         """Raises NotFound when the image is not on this node."""
 

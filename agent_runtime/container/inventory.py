@@ -8,18 +8,15 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from typing import TYPE_CHECKING
 
 from pyswarm.agent_runtime.container.changes import HasExited, ResetForRestart, StateChange, Unpaused
+from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.events import Events
 from pyswarm.agent_runtime.container.lifecycle import Action, Request, Transition, action_for, apply_change
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.common.clock import Clock
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
-
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.container.entry import Entry
 
 
 class Inventory:

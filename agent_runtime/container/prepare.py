@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -22,9 +22,11 @@ from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, limits_of, volume_directory
 from pyswarm.agent_runtime.container import descriptors as opening
 from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
+from pyswarm.agent_runtime.container.devices import DeviceSet
 from pyswarm.agent_runtime.container.logs.format import STDIN, STREAMS
 from pyswarm.agent_runtime.container.mounts import etc_mounts, image_mounts, volume_setup
 from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
+from pyswarm.agent_runtime.container.privileges import PrivilegeSetup
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.state_directory import SPEC_FILE, StateDirectory
 from pyswarm.agent_runtime.container.variables import with_variables
@@ -45,10 +47,6 @@ from pyswarm.proto.model.confinement import OF_CONTAINER
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
-
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.container.devices import DeviceSet
-    from pyswarm.agent_runtime.container.privileges import PrivilegeSetup
 
 _DIRECTORY = os.O_DIRECTORY | os.O_CLOEXEC
 _NEW = os.O_CREAT | os.O_TRUNC
@@ -112,9 +110,7 @@ class Preparer:
     _users: dict[_UserCacheKey, users.ResolvedUser] = field(default_factory=dict, init=False, compare=False)
 
     @cached_property
-    def privileges(self) -> "PrivilegeSetup":
-        from pyswarm.agent_runtime.container.privileges import PrivilegeSetup
-
+    def privileges(self) -> PrivilegeSetup:
         return PrivilegeSetup(self.cgroups, self.state, self.host, self.caps, has_apparmor=self.apparmor.is_enabled)
 
     def spec_of(self, container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any]) -> Spec:

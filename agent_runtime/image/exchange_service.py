@@ -1,42 +1,38 @@
 """gRPC servicer of the LayerExchange service; `exchange.py` does the work."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from pyswarm.agent_runtime.image.exchange import Exchange
 from pyswarm.proto.errors import OutOfSequence
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
-
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.image.exchange import Exchange
 
 
 class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
     """Serves the LayerExchange RPCs. `serves` is false if this node's settings forbid peers to read from it."""
 
-    def __init__(self, exchange: Callable[[], "Exchange"], *, serves: bool) -> None:
+    def __init__(self, exchange: Exchange, *, serves: bool) -> None:
         self._exchange = exchange
         self._serves = serves
 
     async def GetDocuments(self, request: pb.ImageRequest, context: Any) -> pb.ImageDocuments:
-        return await self._exchange().documents(request.digest, request.wait_seconds)
+        return await self._exchange.documents(request.digest, request.wait_seconds)
 
     async def ReadLayer(self, request: pb.ImageRequest, context: Any) -> AsyncIterator[pb.LayerChunk]:
-        async with aclosing(
-            self._exchange().read_layer(request.digest, request.diff_id, request.wait_seconds)
-        ) as chunks:
+        async with aclosing(self._exchange.read_layer(request.digest, request.diff_id, request.wait_seconds)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
     async def BeginImage(self, request: pb.BeginImageRequest, context: Any) -> AsyncIterator[pb.BeginImageResponse]:
-        async with aclosing(self._exchange().begin(request)) as steps:
+        async with aclosing(self._exchange.begin(request)) as steps:
             async for step in steps:
                 yield step
 
     async def AddLayer(self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any) -> pb.AddLayerResponse:
         """Used by workers of an earlier release, which send the layer unrequested."""
-        async with aclosing(self._exchange().receive_layer(aiter(request_iterator))) as steps:
+        async with aclosing(self._exchange.receive_layer(aiter(request_iterator))) as steps:
             if not any([step.is_stored async for step in steps]):
                 raise OutOfSequence("another pull has taken over the transfer of the layer", remedy="Send it again.")
         return pb.AddLayerResponse()
@@ -44,12 +40,12 @@ class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
     async def ReceiveLayer(
         self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any
     ) -> AsyncIterator[pb.ReceiveLayerResponse]:
-        async with aclosing(self._exchange().receive_layer(aiter(request_iterator))) as steps:
+        async with aclosing(self._exchange.receive_layer(aiter(request_iterator))) as steps:
             async for step in steps:
                 yield step
 
     async def GetOffer(self, request: pb.GetOfferRequest, context: Any) -> pb.ImageOffer:
-        exchange = self._exchange()
+        exchange = self._exchange
         offer = exchange.offer_by_digest(request.digest) if request.digest else await exchange.offer(request.reference)
         if not self._serves:
             offer.hindrance = "this node does not serve images to peers"
@@ -59,4 +55,4 @@ class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
     async def LoadUnnamedImages(
         self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any
     ) -> pb.LoadUnnamedImagesResponse:
-        return pb.LoadUnnamedImagesResponse(images=await self._exchange().load_unnamed(aiter(request_iterator)))
+        return pb.LoadUnnamedImagesResponse(images=await self._exchange.load_unnamed(aiter(request_iterator)))

@@ -4,28 +4,31 @@ An image's id is the digest of its config; names point to manifests (`references
 layers first and the name last. If it is killed at any point, it leaves at most unreferenced blobs and layers. Those are
 garbage-collected at the next removal, or when a later pull or load finds the disk full.
 
-The code for registries, peers and archives is imported on first use, to keep an idle daemon small.
+The registry client is imported on first use: aiohttp takes 8 MiB, and many nodes get all their images from peers.
 """
 
 import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager, closing
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.image.archive import LOAD_PREFIX
+from pyswarm.agent_runtime.image.archive import load as archive
+from pyswarm.agent_runtime.image.archive.save import rechunked, save_images
 from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
+from pyswarm.agent_runtime.image.downloads import ActiveDownloads
+from pyswarm.agent_runtime.image.exchange import Exchange
 from pyswarm.agent_runtime.image.gc.holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.in_use import ImageInUse
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import chain_ids
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.shared_progress import Progress, SharedProgress
-from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.writer import ImageWriter, image_name
 from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
@@ -40,8 +43,6 @@ from pyswarm.proto.errors import (
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
-    from pyswarm.agent_runtime.image.downloads import ActiveDownloads
-    from pyswarm.agent_runtime.image.exchange import Exchange
     from pyswarm.agent_runtime.image.registry.push import PushResult, Report
     from pyswarm.agent_runtime.image.registry.remote import Registries
 
@@ -49,22 +50,14 @@ if TYPE_CHECKING:
 class ImageStore:
     """The node's images. There is one store per daemon, and its methods may run concurrently."""
 
-    def __init__(
-        self,
-        directory: Path,
-        *,
-        web: HttpTransport | None = None,
-        logins: Path | None = None,
-        mirrors: Sequence[str] = (),
-    ) -> None:
-        """`logins`: the file with the node's logins at registries. `mirrors`: the URLs of Docker Hub's mirrors."""
-        self._mirrors = mirrors
-        self._web = web or HttpTransport()
-        self._logins = logins
+    def __init__(self, directory: Path, registry_settings: RegistrySettings | None = None) -> None:
+        self.registry_settings = registry_settings or RegistrySettings()
+        self._registry_client: Registries | None = None
+        self._registry_client_lock = asyncio.Lock()
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         # Left by interrupted loads.
-        for path in directory.glob(f"{LOAD_PREFIX}*"):
+        for path in directory.glob(f"{archive.LOAD_PREFIX}*"):
             remove_partial(path)
         self._content = ContentStore(directory / "content")
         self._layers = LayerStore(directory / "layers")
@@ -81,38 +74,24 @@ class ImageStore:
         self.writer = ImageWriter(
             self._content, self._layers, self._catalogue, holds, self._gc_paused, self._collect_now
         )
-
-    @property
-    def web(self) -> HttpTransport:
-        return self._web
-
-    @cached_property
-    def exchange(self) -> "Exchange":
-        """Peer-to-peer transfer of images to and from other nodes."""
-        from pyswarm.agent_runtime.image.exchange import Exchange
-
-        return Exchange(
-            self._content,
-            self._layers,
-            self._catalogue,
-            self._downloads,
-            self._gc_paused,
-            partial(self.load, for_cluster=True),
+        self._downloads = ActiveDownloads()
+        load_unnamed = partial(self.load, for_cluster=True)
+        self.exchange = Exchange(
+            self._content, self._layers, self._catalogue, self._downloads, self._gc_paused, load_unnamed
         )
 
-    @cached_property
-    def _registries(self) -> "Registries":
-        from pyswarm.agent_runtime.image.registry.remote import Registries
+    async def _registries(self) -> "Registries":
+        """Return the registry client. Its import takes 0.2 s, so it happens in a thread."""
 
-        return Registries(
-            self._content, self._layers, self._catalogue, self._downloads, self._web, self._logins, self._mirrors
-        )
+        def create() -> "Registries":
+            from pyswarm.agent_runtime.image.registry.remote import Registries
 
-    @cached_property
-    def _downloads(self) -> "ActiveDownloads":
-        from pyswarm.agent_runtime.image.downloads import ActiveDownloads
+            return Registries(self._content, self._layers, self._catalogue, self._downloads, self.registry_settings)
 
-        return ActiveDownloads()
+        async with self._registry_client_lock:
+            if self._registry_client is None:
+                self._registry_client = await run_to_completion(create)
+            return self._registry_client
 
     # Reading
 
@@ -139,8 +118,6 @@ class ImageStore:
 
         Raises NotFound, also for a layer that an earlier version unpacked, and WrongDigest for a damaged layer.
         """
-        from pyswarm.agent_runtime.image.archive.save import rechunked, save_images
-
         async with self._gc_paused():
             with closing(rechunked(save_images(self._catalogue, self._layers, references))) as chunks:
                 while chunk := await run_to_completion(partial(next, chunks, b"")):
@@ -191,7 +168,8 @@ class ImageStore:
                 def report_status(status: str) -> None:
                     progress(pb.PullProgress(status=status))
 
-                pulled = await self._registries.pull(
+                registries = await self._registries()
+                pulled = await registries.pull(
                     ref, progress, login, with_recipes=with_recipes, platform=platform, on_status=report_status
                 )
                 digest = pulled.digest
@@ -207,7 +185,8 @@ class ImageStore:
         """
         ref = parse_reference(reference)
         async with self._adding_image():
-            pulled = await self._registries.pull(ref, progress, login, with_recipes=True, platform=platform)
+            registries = await self._registries()
+            pulled = await registries.pull(ref, progress, login, with_recipes=True, platform=platform)
             return self._catalogue.image(pulled.digest)
 
     async def pull_copy(self, reference: str, progress: Progress, login: pb.RegistryLogin) -> LocalImage:
@@ -217,7 +196,8 @@ class ImageStore:
         """
         ref = parse_reference(reference)
         async with self._adding_image():
-            pulled = await self._registries.pull(ref, progress, login, with_recipes=True, platform="")
+            registries = await self._registries()
+            pulled = await registries.pull(ref, progress, login, with_recipes=True, platform="")
             self._references.assign_names(
                 [str(replace(ref, digest=pulled.resolved_digest))], pulled.digest, for_task=True
             )
@@ -242,31 +222,34 @@ class ImageStore:
         ref = parse_reference(reference)
         if ref.digest:
             return ref.digest
-        return await self._registries.resolve_tag(ref, login)
+        registries = await self._registries()
+        return await registries.resolve_tag(ref, login)
 
     async def describe_remote(self, reference: str, login: pb.RegistryLogin) -> pb.RemoteImage:
         """Describe the image with this name in its registry. Raises the same errors as `resolve_digest`."""
-        return await self._registries.describe(parse_reference(reference), login)
+        registries = await self._registries()
+        return await registries.describe(parse_reference(reference), login)
 
     async def remote_tags(self, reference: str, login: pb.RegistryLogin) -> list[str]:
         """Return the tags of a reference's repository. Raises as `resolve_digest` does."""
-        return await self._registries.tags(parse_reference(reference), login)
+        registries = await self._registries()
+        return await registries.tags(parse_reference(reference), login)
 
     async def check_in_registry(self, reference: str) -> None:
         """Raise NotFound unless a registry has REPOSITORY@DIGEST; also PermissionDenied, Unavailable."""
-        await self._registries.check_manifest_exists(parse_reference(reference))
+        registries = await self._registries()
+        await registries.check_manifest_exists(parse_reference(reference))
 
     async def check_login(self, registry: str, login: str) -> None:
         """Raise PermissionDenied if a registry rejects a login (`user:password` in base64); also Unavailable."""
-        await self._registries.check_login(registry, login)
+        registries = await self._registries()
+        await registries.check_login(registry, login)
 
     async def load(self, chunks: AsyncIterator[bytes], *, for_cluster: bool = False) -> list[LocalImage]:
         """Load the images from a `docker save` or OCI layout archive. With `for_cluster`, they get no names.
 
         Raises InvalidArgument, BadLayer, WrongDigest, ResourceExhausted; images before the faulty one are kept.
         """
-        from pyswarm.agent_runtime.image.archive import load as archive
-
         loaded = []
         async with self._adding_image(), archive.unpacked(chunks, self._directory) as directory:
             for saved in await run_to_completion(partial(archive.images, directory)):
@@ -305,9 +288,8 @@ class ImageStore:
             raise InvalidArgument(f"layers cannot be compressed with {compression}", remedy="Use gzip or zstd.")
         names = self._references.tagged(reference.name) if all_tags else (str(reference),)
         async with self._gc_paused():
-            return [
-                await self._registries.push(name, compression, report, login) for name in names or (str(reference),)
-            ]
+            registries = await self._registries()
+            return [await registries.push(name, compression, report, login) for name in names or (str(reference),)]
 
     async def tag(self, source: str, target: str) -> None:
         """Add a name to an image. If another image has that name, it loses it.

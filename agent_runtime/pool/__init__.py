@@ -1,4 +1,4 @@
 """The node's btrfs pool, which holds its copies of cluster volumes (docs/reference/volumes.md).
 
-Only `mounts.py` is imported on a node that has no pool.
+Only `mounts.py` and `layout.py` are imported on a node that has no pool.
 """

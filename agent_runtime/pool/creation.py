@@ -50,8 +50,10 @@ def _check_name_is_free(directories: list[VolumeDirectory], volume: pb.JobVolume
         record = directory.read_record()
         if record.name == name and record.active_copy_id and directory.volume_id != volume.pool.volume_id:
             raise FailedPrecondition(
-                f"this node has an earlier cluster volume {name}, of which the managers have no record",
-                remedy="`pyswarm volume ls --cluster` will list it within seconds, to be restored or removed.",
+                f"cannot create cluster volume {name}: this node's pool still holds the data of an earlier cluster "
+                "volume with that name, which the managers do not know, as happens after restoring them from a backup",
+                remedy="`pyswarm volume ls --cluster` lists the earlier volume within seconds. To use its data, run "
+                f"`pyswarm volume restore {name} ID`; to start empty and keep that data, use another volume name.",
             )
 
 

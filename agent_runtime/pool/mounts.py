@@ -1,4 +1,4 @@
-"""Give containers the active copies of their cluster volumes. The rest of the package is imported on first use.
+"""Give containers the active copies of their cluster volumes. The pool is imported on first use.
 
 A container's spec names the symbolic link `<links>/<volume name>`, which is set before each start: the active copy may
 change after the container was created.
@@ -11,6 +11,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pyswarm.agent_runtime.kernel import btrfs
+from pyswarm.agent_runtime.pool.layout import VolumeDirectory, no_active_copy
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver, origin_of
 from pyswarm.agent_runtime.volume.plugins import is_plugin_installed
 from pyswarm.agent_runtime.volume.populate import DEFAULT_MARK, needs_populating, populate_mounted
@@ -24,7 +26,6 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
-    from pyswarm.agent_runtime.pool.layout import VolumeDirectory
     from pyswarm.agent_runtime.pool.pool import Pool
 
 
@@ -43,12 +44,9 @@ class PoolMounts:
 
     @cached_property
     def pool(self) -> "Pool":
-        from pyswarm.agent_runtime.pool.pool import Pool
-        from pyswarm.agent_runtime.pool.storage import DedicatedPool, PoolFile
+        from pyswarm.agent_runtime.pool.pool import node_pool
 
-        if self._dedicated_mount:
-            return Pool(DedicatedPool(Path(self._dedicated_mount), self._runtime_directory), self._tasks)
-        return Pool(PoolFile(self._runtime_directory), self._tasks)
+        return node_pool(self._runtime_directory, self._dedicated_mount, self._tasks)
 
     def delete_unfinished_pool(self) -> None:
         """Delete the 1 GiB file that a crash during the pool's creation leaves behind. Call before the first job."""
@@ -83,8 +81,6 @@ class PoolMounts:
 
     def populate(self, mount: types.Mount, rootfs: int) -> None:
         """If a linked volume is empty, copy the image's files into it and sync them. Blocking."""
-        from pyswarm.agent_runtime.kernel import btrfs
-
         if not self._local.is_in_pool(mount):
             self._local.populate(self._local.directory(mount.source), rootfs, mount.target, copy=True)
             return
@@ -94,15 +90,13 @@ class PoolMounts:
                 populate_mounted(copy, rootfs, mount.target, mark=DEFAULT_MARK)
                 btrfs.sync(copy)
 
-    def _link(self, mount: types.Mount, directories: list["VolumeDirectory"]) -> None:
+    def _link(self, mount: types.Mount, directories: list[VolumeDirectory]) -> None:
         target, temporary = self._target(mount, directories), self._links / f".{os.urandom(8).hex()}"
         self._links.mkdir(mode=0o700, exist_ok=True)
         temporary.symlink_to(target.absolute())
         temporary.replace(self._links / mount.source)
 
-    def _target(self, mount: types.Mount, directories: list["VolumeDirectory"]) -> Path:
-        from pyswarm.agent_runtime.pool.layout import no_active_copy
-
+    def _target(self, mount: types.Mount, directories: list[VolumeDirectory]) -> Path:
         name = mount.source
         records = {directory: record for directory in directories if (record := directory.read_record()).name == name}
         for directory, record in records.items():

@@ -15,7 +15,7 @@ from typing import TypeVar
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import UNFINISHED, VolumeDirectory, delete_tree, subvolumes_below
 from pyswarm.agent_runtime.pool.sizing import PoolSpace
-from pyswarm.agent_runtime.pool.storage import PoolStorage
+from pyswarm.agent_runtime.pool.storage import DedicatedPool, PoolFile, PoolStorage
 from pyswarm.agent_runtime.pool.usage import reserved_bytes, volume_reports
 from pyswarm.agent_runtime.threads import run_in
 from pyswarm.agent_runtime.volume.copies.store import Staging, StoredCopy, check_id, disk_errors
@@ -35,6 +35,13 @@ _SPACE_CHECK_SECONDS = 0.25
 _QUOTA_CHECK_SECONDS = 60.0
 _RETRY_SECONDS = 10.0
 _THREADS_MAX = 32
+
+
+def node_pool(runtime_directory: Path, dedicated_mount: str, tasks: asyncio.TaskGroup) -> "Pool":
+    """Return the pool on the mount that the setting `volumes.pool` names, or else the pool in a file."""
+    if dedicated_mount:
+        return Pool(DedicatedPool(Path(dedicated_mount), runtime_directory), tasks)
+    return Pool(PoolFile(runtime_directory), tasks)
 
 
 class Pool:

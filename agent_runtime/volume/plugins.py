@@ -5,6 +5,7 @@ The protocol is JSON over HTTP on a unix socket, `/run/docker/plugins/DRIVER.soc
 on it is an ordinary directory.
 """
 
+import http.client
 import socket
 from collections.abc import Mapping
 from hashlib import sha256
@@ -58,8 +59,6 @@ class Plugins:
         return response
 
     def _call(self, driver: str, endpoint: str, body: Mapping[str, Any]) -> dict[str, Any]:
-        import http.client  # it takes half a MiB, and most nodes have no plugin
-
         path = self._sockets / f"{driver}.sock"
         connection = http.client.HTTPConnection("localhost")
         try:

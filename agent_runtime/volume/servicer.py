@@ -1,25 +1,24 @@
-"""gRPC servicer of the VolumeData service. The code that does the work is imported for the first job."""
+"""gRPC servicer of the VolumeData service. `main.py` imports it for the first job."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyswarm.agent_runtime.components import RuntimeComponents
+from pyswarm.agent_runtime.pool.jobs import PoolJobs
+from pyswarm.agent_runtime.pool.pool import Pool
+from pyswarm.agent_runtime.pool.replication.jobs import ReplicationJobs
+from pyswarm.agent_runtime.pool.snapshots import Snapshotter
+from pyswarm.agent_runtime.volume.backup.jobs import VolumeBackups
+from pyswarm.agent_runtime.volume.copies.jobs import CopyJobs
+from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
+from pyswarm.agent_runtime.volume.exclusion import ContainerExclusion
+from pyswarm.agent_runtime.volume.freeze import VolumeFreezer
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc
-
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.pool.jobs import PoolJobs
-    from pyswarm.agent_runtime.pool.pool import Pool
-    from pyswarm.agent_runtime.pool.replication.jobs import ReplicationJobs
-    from pyswarm.agent_runtime.pool.snapshots import Snapshotter
-    from pyswarm.agent_runtime.volume.backup.jobs import VolumeBackups
-    from pyswarm.agent_runtime.volume.copies.jobs import CopyJobs
-    from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
-    from pyswarm.agent_runtime.volume.freeze import VolumeFreezer
 
 
 class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
@@ -80,46 +79,33 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
                 yield chunk
 
     @property
-    def pool(self) -> "Pool":
+    def pool(self) -> Pool:
         return self._parts.pool_mounts.pool
 
     @cached_property
-    def snapshotter(self) -> "Snapshotter":
-        from pyswarm.agent_runtime.pool.snapshots import Snapshotter
-
+    def snapshotter(self) -> Snapshotter:
         return Snapshotter(self.pool, self._freezer.frozen)
 
     @cached_property
-    def replication(self) -> "ReplicationJobs":
-        from pyswarm.agent_runtime.pool.replication.jobs import ReplicationJobs
-
+    def replication(self) -> ReplicationJobs:
         return ReplicationJobs(self.pool, self.snapshotter)
 
     @cached_property
-    def _pool_jobs(self) -> "PoolJobs":
-        from pyswarm.agent_runtime.pool.jobs import PoolJobs
-        from pyswarm.agent_runtime.volume.exclusion import ContainerExclusion
-
+    def _pool_jobs(self) -> PoolJobs:
         parts = self._parts
         exclusion = ContainerExclusion(parts.volumes, parts.inventory, parts.launcher)
         return PoolJobs(self.pool, self.snapshotter, parts.volumes, exclusion)
 
     @cached_property
-    def _freezer(self) -> "VolumeFreezer":
-        from pyswarm.agent_runtime.volume.freeze import VolumeFreezer
-
+    def _freezer(self) -> VolumeFreezer:
         return VolumeFreezer(self._parts)
 
     @cached_property
-    def _copies(self) -> "VolumeCopies":
-        from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
-
+    def _copies(self) -> VolumeCopies:
         return VolumeCopies(self._parts.volumes, SYSTEM_CLOCK.now)
 
     @cached_property
-    def _backups(self) -> "VolumeBackups":
-        from pyswarm.agent_runtime.volume.backup.jobs import VolumeBackups
-
+    def _backups(self) -> VolumeBackups:
         return VolumeBackups(
             self._parts.volumes,
             self._copies,
@@ -130,7 +116,5 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
         )
 
     @cached_property
-    def _jobs(self) -> "CopyJobs":
-        from pyswarm.agent_runtime.volume.copies.jobs import CopyJobs
-
+    def _jobs(self) -> CopyJobs:
         return CopyJobs(self._parts.volumes, self._copies, self._parts.inventory, self._parts.launcher)

@@ -1,14 +1,10 @@
 """Modules that idle daemons import: a node's daemons must fit into 160 MiB, and modules are most of that."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from cryptography.hazmat.primitives.serialization import Encoding
-
-from pyswarm.manager.core.ca.root import new_key, self_signed_root
 
 _FOR_OTHERS = {"yaml", "difflib", "zoneinfo", "pyswarm.cli", "pyswarm.engine", "pyswarm.cli.compose"}
 _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
@@ -16,19 +12,14 @@ _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
 _NOT_FOR_THE_RUNTIME = {
     "aiohttp",
     "yarl",
-    "http.client",
     "pyswarm.common.dockerfile",
+    "pyswarm.common.restic",
+    "pyswarm.agent_runtime.builder.handlers",
+    "pyswarm.agent_runtime.container.logs.sinks",
     "pyswarm.agent_runtime.container.spawner.spawner",
-    "tarfile",
-    "zstandard",
-    "pyswarm.agent_runtime.bundle.runtime_spec",
-    "pyswarm.agent_runtime.container.entry",
-    "pyswarm.agent_runtime.container.prepare",
-    "pyswarm.agent_runtime.image.downloads",
     "pyswarm.agent_runtime.image.registry.client",
-    "pyswarm.agent_runtime.kernel.cgroups.usage",
-    "pyswarm.proto.v1.layers_pb2_grpc",
-    "pyswarm.proto.v1.volume_jobs_pb2_grpc",
+    "pyswarm.agent_runtime.pool.pool",
+    "pyswarm.agent_runtime.volume.servicer",
 }
 _NOT_FOR_THE_WORKER = {
     "tempfile",
@@ -59,7 +50,7 @@ DAEMONS = {
         ("manager.daemon",),
         {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"},
     ),
-    "agent_runtime.main": (("agent_runtime.image.store",), _OF_CERTIFICATES | _NOT_FOR_THE_RUNTIME),
+    "agent_runtime.main": ((), _OF_CERTIFICATES | _NOT_FOR_THE_RUNTIME),
 }
 """For each daemon: what it also imports once it is working, and what it must not import."""
 
@@ -85,35 +76,26 @@ def test_an_idle_daemon_imports_no_heavy_module_it_does_not_need(main: str):
     assert loaded & (heavy | _FOR_OTHERS | _PURE_PYTHON_PROTOBUF) == set()
 
 
-def test_a_runtime_with_containers_imports_no_feature_that_they_do_not_use():
-    later = ("agent_runtime.container_components", "agent_runtime.container.stats.collector")
-    done = subprocess.run(
-        [sys.executable, "-c", LOADED, "agent_runtime.main", *later], capture_output=True, text=True, check=True
-    )
-    loaded = {name.removeprefix("pyswarm.agent_runtime.") for name in done.stdout.splitlines()[-1].split()}
-    assert "container.launch" in loaded
-    unused = {"container.copy_files", "container.exec.launcher", "container.logs.sinks", "image.registry.client"}
-    assert loaded & {*unused, "gzip", "tarfile", "zstandard"} == set()
-
-
-def test_the_runtime_starts_without_argparse_and_ca_certificates(tmp_path: Path):
-    root = self_signed_root(new_key(), now=1_700_000_000, serial=1)
-    (tmp_path / "ca.pem").write_bytes(root.public_bytes(Encoding.PEM))
-    environment = {**os.environ, "SSL_CERT_FILE": str(tmp_path / "ca.pem")}
+def test_the_runtime_starts_without_argparse():
     script = """
 import sys
 import pyswarm.agent_runtime.main
-from pyswarm.agent_runtime.image.trust_store import system_tls_context
-from pyswarm.agent_runtime.image.registry import lazy_aiohttp
-assert lazy_aiohttp.ClientError
-from aiohttp import connector
 from pyswarm.common.daemon.arguments import read_arguments
 arguments = read_arguments("daemon", "", {"--end-containers": {}})
 assert (arguments.root, arguments.end_containers, "argparse" in sys.modules) == ("/node", None, False)
-assert connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509"] == 0
-assert system_tls_context().cert_store_stats()["x509"] == 1
 """
-    subprocess.run([sys.executable, "-c", script, "--root", "/node"], env=environment, check=True)
+    subprocess.run([sys.executable, "-c", script, "--root", "/node"], check=True)
+
+
+def test_an_image_store_that_asks_no_registry_does_not_import_aiohttp(tmp_path: Path):
+    script = """
+import asyncio, pathlib, sys
+from pyswarm.agent_runtime.image.store import ImageStore
+store, digest = ImageStore(pathlib.Path(sys.argv[1])), "sha256:" + "0" * 64
+assert asyncio.run(store.resolve_digest(f"registry.test/web@{digest}")) == digest
+assert "aiohttp" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", script, tmp_path], check=True)
 
 
 def test_the_engine_hashes_without_openssl_and_can_load_it_later():

@@ -35,13 +35,6 @@ REGISTER = (
         ),
     ),
     Dependency(
-        "agent_runtime/image/registry/lazy_aiohttp.py",
-        ("ssl.SSLContext.set_default_verify_paths =",),
-        "aiohttp loads the system's CAs twice on import. The method is replaced for that import, in that thread only.",
-        "The runtime uses 2 MiB more after its first request to a registry.",
-        ("architecture/test_idle_memory.py::test_the_runtime_starts_without_argparse_and_ca_certificates",),
-    ),
-    Dependency(
         "common/rpc/core_calls.py",
         ("_cython_call",),
         "grpcio replaces a peer's status after a failed write, and redials for a closed channel while a call exists.",

@@ -27,11 +27,7 @@ _UNAUDITED = {
     btrfs: "create_subvolume snapshot delete_subvolume set_read_only set_limit enable_quotas resize_to_device",
     populate: "syscall",
 }
-_LOADED_ON_FIRST_USE = (
-    "container_components", "container.copy_files", "container.exec.calls", "container.logs.records",
-    "container.stats.collector", "disk", "image.archive.load", "image.exchange_service", "image.layers.staged_layer",
-    "image.layers.tar_split_reader", "image.registry.remote", "volume.servicer",
-)  # fmt: skip
+_LOADED_ON_FIRST_USE = ("image.registry.remote", "volume.servicer")
 
 
 class _Killer:

@@ -8,6 +8,7 @@ from pyswarm.agent_runtime.container.logs.fluentd import FluentdSink
 from pyswarm.agent_runtime.container.logs.gelf import GelfSink
 from pyswarm.agent_runtime.container.logs.journal import JournalSink, field_name
 from pyswarm.agent_runtime.container.logs.relay import Sink
+from pyswarm.agent_runtime.container.logs.splunk import SplunkSink
 from pyswarm.agent_runtime.container.logs.syslog import SyslogSink
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.common.specs.log_settings import FLUENTD, GELF, JOURNALD, SYSLOG, LogSettings, tag_of
@@ -33,9 +34,6 @@ def sink_for(record: ContainerRecord, settings: LogSettings, attributes: dict[st
         identity = {"container_id": record.id, "container_name": f"/{container_name(record.id, record.config)}"}
         return FluentdSink(settings, tag, {**attributes, **identity})
     assert settings.splunk is not None, f"{settings.driver} is not a remote log driver"
-    # Imported lazily, so that the other drivers do not load a second HTTP library.
-    from pyswarm.agent_runtime.container.logs.splunk import SplunkSink
-
     return SplunkSink(settings.splunk, tag, attributes)
 
 

@@ -12,7 +12,6 @@ from typing import Any
 
 from msgspec import Struct
 
-from pyswarm.agent_runtime.image.archive import LOAD_PREFIX
 from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, disk_error
 from pyswarm.agent_runtime.image.layers.decompression import decompressed
@@ -31,6 +30,8 @@ from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.errors import InvalidArgument
 
+LOAD_PREFIX = "load-"
+"""Begins the name of a load's temporary directory."""
 REFERENCE_ANNOTATIONS = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
 _REMEDY = "Use an archive from `docker save` or an OCI tool."
 

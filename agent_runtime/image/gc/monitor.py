@@ -1,14 +1,13 @@
 """Image garbage collection trigger: monitor disk usage, and remove old images when it exceeds the threshold.
 
-Below the threshold it only records which images are in use, and does not import the collector (`gc/collector.py`).
+Below the threshold it only records which images are in use. Above it, `collector.py` removes images.
 """
 
 import asyncio
 import os
-from functools import cached_property
-from typing import TYPE_CHECKING
 
 from pyswarm.agent_runtime.container.inventory import Inventory
+from pyswarm.agent_runtime.image.gc.collector import ImageCollector
 from pyswarm.agent_runtime.image.gc.policy import DiskUsage, bytes_to_free
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import Clock
@@ -16,9 +15,6 @@ from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import runtime_pb2 as pb
-
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.image.gc.collector import ImageCollector
 
 log = get_logger(__name__)
 
@@ -36,6 +32,14 @@ class ImageGcMonitor:
         self._threshold_percent = threshold_percent
         self._clock = clock
         self._used_at: dict[str, float] = {}
+        self._collector = ImageCollector(
+            store,
+            pinned_file=paths.kept_images_file,
+            used_at=self._used_at,
+            in_use=self._in_use,
+            on_removed=lambda image: inventory.events.emit_for("image", "delete", image, {"name": image}),
+            clock=clock,
+        )
 
     async def run(self) -> None:
         """Check disk usage periodically until cancelled."""
@@ -71,16 +75,3 @@ class ImageGcMonitor:
     def _disk_usage(self) -> DiskUsage:
         disk = os.statvfs(self._paths.runtime)
         return DiskUsage((disk.f_blocks - disk.f_bfree) * disk.f_frsize, disk.f_bavail * disk.f_frsize)
-
-    @cached_property
-    def _collector(self) -> "ImageCollector":
-        from pyswarm.agent_runtime.image.gc.collector import ImageCollector
-
-        return ImageCollector(
-            self._store,
-            pinned_file=self._paths.kept_images_file,
-            used_at=self._used_at,
-            in_use=self._in_use,
-            on_removed=lambda image: self._inventory.events.emit_for("image", "delete", image, {"name": image}),
-            clock=self._clock,
-        )

@@ -5,10 +5,10 @@ import io
 import lzma
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import IO, cast
 
 import zstandard
+from isal import igzip_lib
 
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 
@@ -93,12 +93,8 @@ class _GzipReader(io.RawIOBase):
     """Decompresses a gzip file with any number of members, using ISA-L, which is twice as fast as zlib."""
 
     def __init__(self, file: IO[bytes]) -> None:
-        from isal import igzip_lib
-
         self._file = file
-        self._new_inflater = partial(igzip_lib.IgzipDecompressor, flag=igzip_lib.DECOMP_GZIP)
-        self._error_type = cast("type[Exception]", igzip_lib.IsalError)
-        self._inflater = self._new_inflater()
+        self._inflater = igzip_lib.IgzipDecompressor(flag=igzip_lib.DECOMP_GZIP)
 
     def readable(self) -> bool:
         return True
@@ -119,12 +115,12 @@ class _GzipReader(io.RawIOBase):
                 data = self._inflater.unused_data or self._file.read(_COMPRESSED_CHUNK)
                 if not data:
                     return b""
-                self._inflater = self._new_inflater()
+                self._inflater = igzip_lib.IgzipDecompressor(flag=igzip_lib.DECOMP_GZIP)
             elif self._inflater.needs_input and not (data := self._file.read(_COMPRESSED_CHUNK)):
                 raise BadLayer("the layer's archive is truncated")
             try:
                 out = self._inflater.decompress(data, max_bytes)
-            except self._error_type as error:
+            except igzip_lib.IsalError as error:  # type: ignore[misc]  # its stub declares an instance
                 raise BadLayer(f"failed to decompress the archive: {error}") from error
             if out:
                 return out

@@ -1,23 +1,20 @@
 """Store of unpacked layers, keyed by chain id. A layer is staged, verified and then renamed into place.
 
-`staged_layer.py` adds layers, and `tar_split_reader.py` rebuilds their archives. Both are imported on first use,
-because they need the tar and compression libraries.
+`staged_layer.py` adds layers, and `tar_split_reader.py` rebuilds their archives.
 """
 
 import hashlib
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pyswarm.agent_runtime.image.content import disk_error
+from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
 from pyswarm.agent_runtime.image.layers.tar_split import RecipeStore, damaged
+from pyswarm.agent_runtime.image.layers.tar_split_reader import rebuild_archive
 from pyswarm.agent_runtime.image.manifest import check_digest
 from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.common.atomic_file import sync_directory
-
-if TYPE_CHECKING:
-    from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
 
 
 class LayerStore:
@@ -35,10 +32,8 @@ class LayerStore:
     def has(self, chain_id: str) -> bool:
         return self.path(chain_id).is_dir()
 
-    def begin(self) -> "StagedLayer":
+    def begin(self) -> StagedLayer:
         """Return a new staged layer. Call `extract`, then `commit`, and always `erase`."""
-        from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
-
         return StagedLayer(self, self._directory / f".new-{os.urandom(8).hex()}")
 
     def unpack(self, blob: Path, diff_id: str, chain_id: str, below: Sequence[str] = ()) -> None:
@@ -74,8 +69,6 @@ class LayerStore:
         Raises NotFound if it was unpacked by a version that wrote no recipes. Raises WrongDigest, at the latest after
         the last chunk, if data on disk is corrupt.
         """
-        from pyswarm.agent_runtime.image.layers.tar_split_reader import rebuild_archive
-
         digest = hashlib.sha256()
         with self.recipes.open(diff_id) as recipe:
             for chunk in rebuild_archive(recipe, self.path(chain_id), diff_id):

@@ -12,11 +12,13 @@ import errno
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlencode, urlsplit
 
+import aiohttp
+from yarl import URL
+
 from pyswarm.agent_runtime.image.manifest import INDEX_TYPES, MANIFEST_TYPES, Descriptor, is_digest, read_json
-from pyswarm.agent_runtime.image.registry import lazy_aiohttp
 from pyswarm.agent_runtime.image.registry import transport as web_module
 from pyswarm.agent_runtime.image.registry.auth_challenges import Challenge, read_challenges
 from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login
@@ -26,12 +28,6 @@ from pyswarm.agent_runtime.image.registry.retries import Retries, StatusCallback
 from pyswarm.agent_runtime.image.registry.transport import Body, HttpTransport, ResponseTimeout
 from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, ImageReference
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Reason, SwarmError, Unavailable
-
-if TYPE_CHECKING:
-    import aiohttp
-    from yarl import URL
-else:
-    aiohttp, URL = lazy_aiohttp, lazy_aiohttp.create_url
 
 HUB_HOST = "registry-1.docker.io"
 ACCEPT = ", ".join((*MANIFEST_TYPES, *INDEX_TYPES))
@@ -86,7 +82,6 @@ class Registry:
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Registry:
-        await lazy_aiohttp.load_in_thread()
         self._session = self._web.session()
         return self
 

@@ -2,15 +2,12 @@
 
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pyswarm.common.node.login_lookup import find_login, load_logins
+from pyswarm.common.node.machine_tokens import MachineTokens
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.v1 import runtime_pb2 as pb
-
-if TYPE_CHECKING:
-    from pyswarm.common.node.machine_tokens import MachineTokens
 
 __all__ = ["ANONYMOUS", "Login", "callers_login", "node_login"]
 
@@ -38,8 +35,6 @@ async def node_login(registry: str, file: Path | None) -> Login:
 
 
 @cache
-def _machine_tokens(_file: Path) -> "MachineTokens":
-    """Return the token cache for the node that owns this logins file. Imported lazily: most nodes never need it."""
-    from pyswarm.common.node.machine_tokens import MachineTokens
-
+def _machine_tokens(_file: Path) -> MachineTokens:
+    """Return the token cache for the node that owns this logins file."""
     return MachineTokens()

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Protocol
 
 import zstandard
+from isal import isal_zlib
 from msgspec import Struct
 
 from pyswarm.agent_runtime.image.archive.layout import LAYER_TYPE, MANIFEST_TYPE, manifest_of
@@ -239,8 +240,6 @@ async def _with_progress(chunks: AsyncIterator[bytes], on_status: Callable[..., 
 
 def _compressed(archive: Iterable[bytes], compression: str) -> Generator[bytes]:
     """Yield an archive compressed for a registry, in large chunks."""
-    from isal import isal_zlib
-
     compressor = (
         zstandard.ZstdCompressor(level=_ZSTD_LEVEL).compressobj()
         if compression == "zstd"

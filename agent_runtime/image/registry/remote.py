@@ -3,9 +3,8 @@
 The store (`image/store.py`) documents the errors, names pulled images, and pauses garbage collection meanwhile.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from pathlib import Path
 from typing import TypeVar
 
 from pyswarm.agent_runtime.image.catalogue import Catalogue
@@ -20,6 +19,7 @@ from pyswarm.agent_runtime.image.registry.mirrors import Mirror, Mirrors
 from pyswarm.agent_runtime.image.registry.pull import Progress, Puller, PullResult
 from pyswarm.agent_runtime.image.registry.push import Pusher, PushResult, Report
 from pyswarm.agent_runtime.image.registry.retries import StatusCallback
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.log import get_logger
@@ -33,24 +33,20 @@ T = TypeVar("T")
 
 
 class Registries:
-    """`logins`: the file with the node's logins at registries. `mirrors`: the URLs of Docker Hub's mirrors."""
-
     def __init__(
         self,
         content: ContentStore,
         layers: LayerStore,
         catalogue: Catalogue,
         downloads: ActiveDownloads,
-        web: HttpTransport,
-        logins: Path | None,
-        mirrors: Sequence[str],
+        settings: RegistrySettings,
     ) -> None:
         self._content = content
         self._layers = layers
         self._catalogue = catalogue
-        self._web = web
-        self._logins = logins
-        self._mirrors = Mirrors(mirrors)
+        self._web = HttpTransport(settings)
+        self._logins = settings.logins
+        self._mirrors = Mirrors(settings.mirrors)
         self._puller = Puller(content, layers, downloads, catalogue.is_complete, catalogue.has_recipes)
         self._remote_images = inspect.RemoteImages()
 

@@ -3,34 +3,27 @@
 The registry protocol itself is in `client.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
-import os
 import re
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from functools import cached_property
+from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from pyswarm.agent_runtime.image.registry import lazy_aiohttp
+import aiohttp
+from yarl import URL
+
 from pyswarm.agent_runtime.image.registry.proxies import proxy_for
+from pyswarm.agent_runtime.image.registry.resolver import ThreadPerNameResolver
 from pyswarm.agent_runtime.image.registry.retries import RateLimits
-from pyswarm.agent_runtime.image.trust_store import system_tls_context
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
-
-if TYPE_CHECKING:
-    import aiohttp
-    from aiohttp.abc import AbstractResolver
-    from yarl import URL
-else:
-    aiohttp, URL = lazy_aiohttp, lazy_aiohttp.create_url
 
 CONNECT_SECONDS = 5.0
 RESPONSE_SECONDS = 300.0
@@ -58,32 +51,15 @@ class ResponseTimeout(TimeoutError):
 
 
 class HttpTransport:
-    """Makes HTTP requests to registries. One per daemon."""
+    """Makes HTTP requests to registries."""
 
-    def __init__(
-        self,
-        *,
-        insecure: Sequence[str] = (),
-        certificates: Sequence[Path] = (),
-        environment: Mapping[str, str] = os.environ,
-    ) -> None:
-        """`insecure` lists the hosts that may use plain HTTP or any certificate. `certificates` are directories like
-        Docker's `certs.d`, with a subdirectory per registry; the first match is used.
-        """
-        self._insecure = tuple(insecure)
-        self._certificates = tuple(certificates)
-        self._environment = environment
+    def __init__(self, settings: RegistrySettings) -> None:
+        self._settings = settings
+        self._resolver = ThreadPerNameResolver()
         self.rate_limits = RateLimits()
 
-    @cached_property
-    def _resolver(self) -> AbstractResolver:
-        lazy_aiohttp.load()
-        from pyswarm.agent_runtime.image.registry.resolver import ThreadPerNameResolver
-
-        return ThreadPerNameResolver()
-
     def uses_plain_http(self, host: str) -> bool:
-        return uses_plain_http(host, self._insecure)
+        return uses_plain_http(host, self._settings.insecure)
 
     def session(self, check_connection: Callable[[str, int], None] | None = None) -> aiohttp.ClientSession:
         """Return a session for `request`, which the caller must close.
@@ -130,7 +106,7 @@ class HttpTransport:
                     headers={**headers, **auth_header},
                     data=_extending_deadline(data, limit) if isinstance(data, AsyncIterator) else data,
                     allow_redirects=False,
-                    proxy=proxy_for(str(url), self._environment),
+                    proxy=proxy_for(str(url), self._settings.environment),
                     ssl=self._tls(url),
                 )
             async with response:
@@ -168,10 +144,10 @@ class HttpTransport:
         As in Docker, the certificate of a host that may use plain HTTP is not verified.
         """
         if url.scheme != "https":
-            proxy = proxy_for(str(url), self._environment) or ""
+            proxy = proxy_for(str(url), self._settings.environment) or ""
             return system_tls_context() if proxy.lower().startswith("https:") else True
         is_verified = not self._is_insecure(url)
-        for directory in self._certificates:
+        for directory in self._settings.certificates:
             for name in (f"{url.host}:{url.port}", url.host or ""):
                 if (directory / name).is_dir():
                     return _context(directory / name, is_verified=is_verified)
@@ -187,6 +163,14 @@ async def _response_timeout(seconds: float) -> AsyncIterator[asyncio.Timeout]:
         if limit.expired():
             raise ResponseTimeout(f"no response within {seconds:g} s") from error
         raise
+
+
+@cache
+def system_tls_context() -> ssl.SSLContext:
+    """Return the context that trusts the system's CAs. Unlike aiohttp's own, it verifies alike on every Python."""
+    context = client_tls_context()
+    context.set_alpn_protocols(["http/1.1"])
+    return context
 
 
 def _context(directory: Path, *, is_verified: bool) -> ssl.SSLContext:

@@ -12,6 +12,7 @@ from yarl import URL
 from pyswarm.agent_runtime.builder.files import address_guard
 from pyswarm.agent_runtime.builder.files.address_guard import git_confinement, git_options, is_restricted
 from pyswarm.agent_runtime.builder.files.download import download
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.errors import PermissionDenied, Unavailable
@@ -65,9 +66,9 @@ async def test_a_download_is_refused_also_after_a_redirect(
     files = (tmp_path / "file", tmp_path / "tag")
     for url in (internal.server.make_url("/"), public.server.make_url("/redirect")):
         with pytest.raises(Unavailable, match="cannot reach the node's loopback"):
-            await download(HttpTransport(), str(url), *files, is_confined=True)
+            await download(HttpTransport(RegistrySettings()), str(url), *files, is_confined=True)
     assert (public.paths, internal.paths) == (["/redirect"], [])
-    await download(HttpTransport(), str(public.server.make_url("/")), *files, is_confined=True)
+    await download(HttpTransport(RegistrySettings()), str(public.server.make_url("/")), *files, is_confined=True)
     assert files[0].read_text() == "body"
 
 

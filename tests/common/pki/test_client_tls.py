@@ -16,8 +16,8 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from pyswarm.agent_runtime.container.logs.splunk import SplunkSink
-from pyswarm.agent_runtime.image.registry.transport import HttpTransport
-from pyswarm.agent_runtime.image.trust_store import system_tls_context
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
+from pyswarm.agent_runtime.image.registry.transport import HttpTransport, system_tls_context
 from pyswarm.common.specs.log_settings import SplunkSettings
 from pyswarm.deploy.cloud_init import install
 from pyswarm.deploy.machines.artefacts import artefact_of, stored_copy
@@ -56,12 +56,12 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 async def registry_with_certs_d(server: Server, folder: Path) -> None:
     (folder / "registry.test").mkdir()
     (folder / "registry.test/ca.crt").write_bytes(server.ca_file.read_bytes())
-    await _get(HttpTransport(certificates=[folder], environment={}), server)
+    await _get(HttpTransport(RegistrySettings(certificates=[folder], environment={})), server)
 
 
 async def registry_with_system_cas(server: Server, _: Path) -> None:
     try:
-        await _get(HttpTransport(environment={}), server)
+        await _get(HttpTransport(RegistrySettings(environment={})), server)
     finally:
         system_tls_context.cache_clear()
 

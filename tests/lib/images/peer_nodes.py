@@ -13,7 +13,7 @@ from lib.images.oci_images import MadeImage, oci_layout
 from lib.pki.certificates import CertificateMaker
 
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
-from pyswarm.agent_runtime.image.registry.transport import HttpTransport
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.node_record import NodeRecord
@@ -77,8 +77,8 @@ async def layer_node(
     """Run the node named after `root`. Its certificates must exist already."""
     paths = NodePaths(root)
     paths.worker.mkdir(parents=True, exist_ok=True)
-    store = ImageStore(paths.runtime, web=HttpTransport(insecure=insecure, environment={}))
-    service = ExchangeService(lambda: store.exchange, serves=True)
+    store = ImageStore(paths.runtime, RegistrySettings(insecure=insecure, environment={}))
+    service = ExchangeService(store.exchange, serves=True)
     server = await serve_unix(root / "s", [partial(add_LayerExchangeServicer_to_server, service)])
     record = NodeRecord(node_id=root.name, cluster_id=CLUSTER, role=Role.WORKER, listen_addr=host)
     try:

@@ -10,7 +10,7 @@ from lib.images.oci_images import entry, layer_tar, make_image
 from lib.images.registry import docker_registry
 from lib.pki.certificates import CertificateMaker
 
-from pyswarm.agent_runtime.image.registry.transport import HttpTransport
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.errors import Reason, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -55,8 +55,8 @@ async def test_only_a_listed_registry_may_have_an_unknown_certificate(
         host = registry.host.replace("127.0.0.1", "registry.test")
 
         async def resolve(insecure: str) -> str:
-            web = HttpTransport(insecure=[insecure], environment={})
-            return await ImageStore(tmp_path / "store", web=web).resolve_digest(f"{host}/web:1")
+            settings = RegistrySettings(insecure=[insecure], environment={})
+            return await ImageStore(tmp_path / "store", settings).resolve_digest(f"{host}/web:1")
 
         assert await resolve(host) == IMAGE.digest
         with pytest.raises(Unavailable, match="certificate") as raised:
@@ -74,5 +74,5 @@ async def test_a_registry_on_loopback_is_sent_its_client_certificate(
         own.mkdir(parents=True)
         (own / "client.cert").write_bytes((certificates / "node.crt").read_bytes())
         (own / "client.key").write_bytes((certificates / "node.key").read_bytes())
-        store = ImageStore(tmp_path / "store", web=HttpTransport(certificates=[own.parent]))
+        store = ImageStore(tmp_path / "store", RegistrySettings(certificates=[own.parent]))
         assert await store.resolve_digest(registry.reference) == IMAGE.digest

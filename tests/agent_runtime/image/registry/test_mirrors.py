@@ -15,7 +15,7 @@ from lib.stalling_server import raw_server
 from lib.timeouts import eventually
 
 from pyswarm.agent_runtime.image.registry import client, mirrors, retries
-from pyswarm.agent_runtime.image.registry.transport import HttpTransport
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
 from pyswarm.proto.errors import PermissionDenied, Reason
@@ -42,7 +42,7 @@ async def mirror() -> AsyncIterator[FaultyRegistry]:
 
 def store_with(folder: Path, *hosts: str) -> ImageStore:
     urls = [f"http://{host}/" for host in hosts]
-    return ImageStore(folder / "store", web=HttpTransport(environment={}), logins=folder / "logins", mirrors=urls)
+    return ImageStore(folder / "store", RegistrySettings(environment={}, logins=folder / "logins", mirrors=urls))
 
 
 def ignore(_: pb.PullProgress) -> None:

@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
 from pyswarm.agent_runtime.image.registry import retries, transport
 from pyswarm.agent_runtime.image.registry.pull import MAX_CONCURRENT_DOWNLOADS
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import uses_plain_http
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
@@ -177,7 +178,7 @@ async def test_the_nodes_credentials_are_sent_to_a_registry_that_requires_them(
     registry: FaultyRegistry, tmp_path: Path, token: str
 ) -> None:
     logins = tmp_path / "registries.json"
-    store = ImageStore(tmp_path / "store", logins=logins)
+    store = ImageStore(tmp_path / "store", RegistrySettings(logins=logins))
     registry.token, registry.login = token, "bWU6c2VjcmV0"
     with pytest.raises(PermissionDenied, match="pull access denied" if token else "no basic auth cred") as refused:
         await store.pull(registry.reference, ignore)

@@ -10,6 +10,7 @@ from lib.images.registry import LOGIN, LocalRegistry, docker_registry
 from lib.images.registry_proxy import proxy_to
 
 from pyswarm.agent_runtime.image.registry import retries
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
 from pyswarm.proto.errors import InvalidReference, NotFound, PermissionDenied, SwarmError
@@ -170,7 +171,7 @@ async def test_all_tags_of_a_repository_are_pushed(registry: LocalRegistry, stor
 async def test_a_push_needs_the_right_login(store: ImageStore, tmp_path: Path) -> None:
     logins = tmp_path / "registries.json"
     with docker_registry(wants_login=True) as strict:
-        store = ImageStore(tmp_path / "images", logins=logins)
+        store = ImageStore(tmp_path / "images", RegistrySettings(logins=logins))
         await store.load(chunks(oci_layout((f"{strict.host}/web:1", MADE))))
         with pytest.raises(PermissionDenied, match="login"):
             await store.push(f"{strict.host}/web:1", ignore)

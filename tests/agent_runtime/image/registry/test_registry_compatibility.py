@@ -22,6 +22,7 @@ from pyswarm.agent_runtime.image.registry import resolver, transport
 from pyswarm.agent_runtime.image.registry.auth_challenges import Challenge, read_challenges
 from pyswarm.agent_runtime.image.registry.proxies import proxy_for
 from pyswarm.agent_runtime.image.registry.retries import retry_after_seconds
+from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
@@ -123,7 +124,7 @@ async def test_a_cache_that_has_to_fetch_the_layer_first_is_waited_for(
 
 def logged_in(folder: Path, host: str, **members: Any) -> ImageStore:
     (folder / "registries.json").write_text(json.dumps({"auths": {host: members}}))
-    return ImageStore(folder / "store", logins=folder / "registries.json")
+    return ImageStore(folder / "store", RegistrySettings(logins=folder / "registries.json"))
 
 
 async def test_an_identity_token_is_sent_instead_of_a_password(registry: FaultyRegistry, tmp_path: Path) -> None:
@@ -176,13 +177,15 @@ async def test_a_credential_helper_is_asked_for_the_login(
     registry.token = "abc"
     registry.login, registry.identity_token = ("bWU6c2VjcmV0", "") if user == "me" else ("", secret)
 
-    assert (await ImageStore(tmp_path / "store", logins=logins).pull(registry.reference, ignore)).id == MADE.id
+    assert (
+        await ImageStore(tmp_path / "store", RegistrySettings(logins=logins)).pull(registry.reference, ignore)
+    ).id == MADE.id
 
 
 async def test_a_failing_credential_helper_reports_why(registry: FaultyRegistry, tmp_path: Path, helper: Path) -> None:
     helper.write_text("#!/bin/sh\necho the vault is sealed\nexit 1\n")
     logins = tmp_path / "registries.json"
-    store = ImageStore(tmp_path / "store", logins=logins)
+    store = ImageStore(tmp_path / "store", RegistrySettings(logins=logins))
     logins.write_text(json.dumps({"credHelpers": {registry.host: "tests"}}))
     with pytest.raises(FailedPrecondition, match="the vault is sealed"):
         await store.pull(registry.reference, ignore)
@@ -228,8 +231,8 @@ async def test_a_pull_goes_through_the_proxy(
         raise OSError("the proxy looks up names")
 
     monkeypatch.setattr(socket, "getaddrinfo", refuse)
-    way = HttpTransport(insecure=[NAME], environment={"HTTP_PROXY": f"http://{registry.host}"})
-    assert (await ImageStore(tmp_path, web=way).pull(f"{NAME}/web:1", ignore)).id == MADE.id
+    settings = RegistrySettings(insecure=[NAME], environment={"HTTP_PROXY": f"http://{registry.host}"})
+    assert (await ImageStore(tmp_path, settings).pull(f"{NAME}/web:1", ignore)).id == MADE.id
 
 
 @pytest.mark.parametrize(
@@ -243,7 +246,7 @@ async def test_a_pull_goes_through_the_proxy(
 )
 def test_redirects_from_tls_to_plain_http_are_refused(start: str, leads_to: str, is_taken: bool) -> None:
     with nullcontext() if is_taken else pytest.raises(PermissionDenied, match="without TLS"):
-        HttpTransport(insecure=["trusted.test"]).check_transport(URL(start), URL(leads_to))
+        HttpTransport(RegistrySettings(insecure=["trusted.test"])).check_transport(URL(start), URL(leads_to))
 
 
 @pytest.fixture
@@ -260,9 +263,7 @@ async def test_a_registry_may_have_certificates_of_its_own(tmp_path: Path, on_lo
     tls.verify_mode = ssl.CERT_REQUIRED  # it wants to see ours
     async with faulty_registry(MADE, tls=tls) as registry:
         host = f"{NAME}:{registry.host.rpartition(':')[2]}"
-        store = ImageStore(
-            tmp_path / "store", web=HttpTransport(certificates=[tmp_path / "none", tmp_path / "certs.d"])
-        )
+        store = ImageStore(tmp_path / "store", RegistrySettings(certificates=[tmp_path / "none", tmp_path / "certs.d"]))
         with pytest.raises(Unavailable, match="certificate"):
             await store.pull(f"{host}/web:1", ignore)
 
