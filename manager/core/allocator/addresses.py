@@ -7,7 +7,7 @@ loaded only when the first task needs an address on it, so tasks without network
 """
 
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
@@ -140,6 +140,13 @@ class AddressTable:
         """Free the addresses that were allocated for a task but not written."""
         self._clear_unwritten(task)
         self._free(task.addresses)
+
+    def release_unwritten_of(self, task_ids: Collection[str]) -> None:
+        """Like `release_unwritten`, after a decision that failed before it returned the tasks with their addresses."""
+        for pool in self._pools.values():
+            for address in [address for address, id in pool.unwritten.items() if id in task_ids]:
+                del pool.unwritten[address]
+                self._free([address])
 
     def is_queued(self, task_id: str) -> bool:
         return task_id in self._waiting_on

@@ -5,10 +5,10 @@ has not recurred for `FORGET_SECONDS`, so a loop must retry failed work sooner t
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from types import TracebackType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
@@ -51,6 +51,17 @@ class Failure:
     """On the monotonic clock."""
 
 
+class Isolate(Protocol):
+    """`LoopFailures.isolate`, for a pure planner of many objects. A block that fails must leave nothing in the plan."""
+
+    def __call__(self, kind: Kind, id: str, /, *, step: str) -> AbstractContextManager[None]: ...
+
+
+def no_isolation(_kind: Kind, _id: str, /, *, step: str) -> AbstractContextManager[None]:  # noqa: ARG001
+    """Let errors pass, as a dry run must."""
+    return nullcontext()
+
+
 class FailureLog:
     """The failures of all loops that run on this manager."""
 
@@ -86,7 +97,7 @@ class FailureLog:
 
 
 class LoopFailures:
-    """The failures of one loop. They outlast its restarts."""
+    """The failures of one loop. They outlast its restarts, and a planner may add to them from a thread."""
 
     def __init__(self, feature: str, failure_log: FailureLog) -> None:
         self.feature = feature
@@ -116,7 +127,7 @@ class LoopFailures:
 
     def recent(self) -> list[Failure]:
         start = self.log.clock.monotonic() - FORGET_SECONDS
-        return [failure for failure in self._failures.values() if failure.repeated_at > start]
+        return [failure for failure in list(self._failures.values()) if failure.repeated_at > start]
 
 
 @dataclass

@@ -239,7 +239,10 @@ class LeaderLoop:
     async def _decide_node(self, node_id: str, dirty: DirtySet) -> None:
         snapshot, started_at = self._store.view, self._clock.monotonic()
         node = snapshot.node(node_id)
-        plan = Plan() if node is None else evict_overcommitted(snapshot, node, now=self._clock.now())
+        plan = Plan()
+        if node is not None:
+            with self._failures.isolate("node", node_id):
+                plan = evict_overcommitted(snapshot, node, now=self._clock.now())
         self._spent_seconds += self._clock.monotonic() - started_at
         for part in parts(plan.changes):
             try:

@@ -6,20 +6,28 @@ rolled back. A task that fits nowhere is retried when a node or a node's tasks c
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
-from pyswarm.manager.core.leader.failures import LoopFailures
+from pyswarm.manager.core.leader.failures import (
+    RETRY_FAILED_SECONDS,
+    LoopFailures,
+    Work,
+)
 from pyswarm.manager.core.leader.offload import Offload, run_inline
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Store
 from pyswarm.manager.store.watch import Subscription
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.model.objects import Task
 
 log = get_logger(__name__)
 
@@ -46,30 +54,37 @@ class SchedulerLoop:
         self._writer = writer
         self._clock = clock
         self._offload = offload
+        self._failed: list[Task] = []
+        """The tasks of services that could not be scheduled."""
+        self._retry_at = 0.0
+        """When `_failed` are scheduled again, on the event loop's clock."""
 
-    async def run(self, _failures: LoopFailures) -> None:
+    async def run(self, failures: LoopFailures) -> None:
         snapshot, commits = self._store.view_and_watch(
             {"task", "node", "service", "network", "attachment", "volume", "operation"}
         )
         with commits:
             pending = await self._offload(partial(PendingTasks, snapshot), tasks=snapshot.count("task"))
             while True:
-                has_written = False if pending.is_done else await self._round(pending)
+                has_written = False if pending.is_done else await self._round(pending, failures)
                 if not pending.is_done and not has_written:
                     continue  # after a write, fall through: its event will end the wait below
-                await _apply_commits(await commits.next_batch(), pending)
+                await _apply_commits(await self._next_commits(commits, pending), pending)
                 await _await_rest_of_services(commits, pending)
 
-    async def _round(self, pending: PendingTasks) -> bool:
+    async def _round(self, pending: PendingTasks, failures: LoopFailures) -> bool:
         """Schedule a batch of tasks and write the placements. Return whether anything was written."""
         changes: list[Change] = []
         while not pending.is_done and len(changes) < TASKS_PER_ROUND:
             snapshot = self._store.view
             tasks = pending.take(TASKS_PER_DECISION, snapshot)
-            decide = partial(schedule, snapshot, tasks, now=self._clock.now(), table=pending.table)
-            decided = (await self._offload(decide, tasks=len(tasks))).changes
-            pending.decided(tasks, decided, snapshot)
-            changes += decided
+            try:
+                changes += await self._schedule(snapshot, tasks, pending)
+            except Exception as error:  # noqa: BLE001 - recorded for the service that raises it again, or else here
+                failed_count = len(self._failed)
+                changes += await self._schedule_each_service(snapshot, tasks, pending, failures)
+                if len(self._failed) == failed_count:
+                    failures.record(Work(step="batch"), error)
             await asyncio.sleep(0)
         # A refused task may be woken, and decided again, before anything is written. The last decision wins.
         changes = list(dict(zip(map(_ID_OF, changes), changes, strict=True)).values())
@@ -83,6 +98,51 @@ class SchedulerLoop:
         if changes:
             log.info("placed", changes=len(changes))
         return bool(changes)
+
+    async def _schedule(self, snapshot: Snapshot, tasks: list[Task], pending: PendingTasks) -> tuple[Change, ...]:
+        """Decide where the tasks go. If that raises, none of them stays booked."""
+        decide = partial(schedule, snapshot, tasks, now=self._clock.now(), table=pending.table)
+        try:
+            changes = (await self._offload(decide, tasks=len(tasks))).changes
+            pending.decided(tasks, changes, snapshot)
+        except Exception:
+            pending.table.roll_back(tasks)
+            pending.table.addresses.release_unwritten_of({task.id for task in tasks})
+            raise
+        return changes
+
+    async def _schedule_each_service(
+        self, snapshot: Snapshot, tasks: list[Task], pending: PendingTasks, failures: LoopFailures
+    ) -> list[Change]:
+        by_service: defaultdict[str, list[Task]] = defaultdict(list)
+        for task in sorted(tasks, key=lambda task: -_priority(snapshot, task)):
+            by_service[task.service_id].append(task)
+        changes: list[Change] = []
+        for service_id, own_tasks in by_service.items():
+            with failures.isolate("service", service_id):
+                changes += await self._schedule(snapshot, own_tasks, pending)
+                continue
+            if not self._failed:
+                self._retry_at = asyncio.get_running_loop().time() + RETRY_FAILED_SECONDS
+            self._failed += own_tasks
+        return changes
+
+    async def _next_commits(self, commits: Subscription, pending: PendingTasks) -> tuple[Commit, ...]:
+        """Wait for commits, or until the failed tasks are due again."""
+        if not self._failed:
+            return await commits.next_batch()
+        if asyncio.get_running_loop().time() < self._retry_at:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(self._retry_at):
+                    return await commits.next_batch()
+        pending.to_schedule.update(dict.fromkeys(task.id for task in self._failed))
+        self._failed = []
+        return ()
+
+
+def _priority(snapshot: Snapshot, task: Task) -> int:
+    revision = snapshot.revision_of(task)
+    return 0 if revision is None else revision.task_template.placement.priority
 
 
 async def _await_rest_of_services(commits: Subscription, pending: PendingTasks) -> None:

@@ -4,13 +4,14 @@ Until a cluster has had a route, they only wait for the proxy's network.
 """
 
 import asyncio
+import math
 from functools import partial
 from typing import Final
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
-from pyswarm.manager.core.leader.failures import LoopFailures
+from pyswarm.manager.core.leader.failures import RETRY_FAILED_SECONDS, Isolate, LoopFailures
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.references.proxy_network import attached_services, has_routes
 from pyswarm.manager.features.routes.certificates.loop import manage_certificates
@@ -42,22 +43,24 @@ def route_loops(store: Store, writer: Writer, clock: Clock, entropy: Entropy) ->
     return [Loop("routes", partial(maintain_proxy, store, writer, clock, entropy)), Loop("certificates", certificates)]
 
 
-async def maintain_proxy(store: Store, writer: Writer, clock: Clock, entropy: Entropy, _failures: LoopFailures) -> None:
+async def maintain_proxy(store: Store, writer: Writer, clock: Clock, entropy: Entropy, failures: LoopFailures) -> None:
     """Run until cancelled."""
     await _until_used(store)
     while True:
         snapshot, now = store.view, clock.now()
-        is_updated = await reconcile_proxy(store, writer, entropy, now=now)
+        is_updated = await reconcile_proxy(store, writer, entropy, now=now, isolate=failures.isolate)
         await asyncio.sleep(RELOAD_SECONDS if is_updated else PAUSE_SECONDS)
         if not is_updated:  # a handover can depend on the files that were just written
-            await _until_changed(store, snapshot, now=now)
+            await _until_changed(store, snapshot, failures, now=now)
 
 
-async def reconcile_proxy(store: Store, writer: Writer, entropy: Entropy, *, now: float) -> bool:
+async def reconcile_proxy(
+    store: Store, writer: Writer, entropy: Entropy, *, now: float, isolate: Isolate | None = None
+) -> bool:
     """Decide once and write the plan. Return whether the proxy's service was written."""
     snapshot = store.view
     # Parsing the keys of 1,000 hosts is too slow for the event loop, and for the lock below.
-    plan = await asyncio.to_thread(plan_proxy, snapshot, new_id=entropy.new_id, now=now)
+    plan = await asyncio.to_thread(plan_proxy, snapshot, new_id=entropy.new_id, now=now, isolate=isolate)
     if plan == ProxyPlan():
         return False
     if conflicted_parts := (await writer.write_batch(plan.preparation)).conflicted_parts:
@@ -73,10 +76,12 @@ async def reconcile_proxy(store: Store, writer: Writer, entropy: Entropy, *, now
     return bool(plan.service)
 
 
-async def _until_changed(store: Store, snapshot: Snapshot, *, now: float) -> None:
+async def _until_changed(store: Store, snapshot: Snapshot, failures: LoopFailures, *, now: float) -> None:
     kinds: tuple[Kind, ...] = ("proxy", "certificate", "secret", "node") if has_routes(snapshot) else ()
     selectors = await asyncio.to_thread(_selectors, snapshot)
     timeout_seconds = await asyncio.to_thread(seconds_until_stable, snapshot, now=now)
+    if failures.recent():
+        timeout_seconds = min(timeout_seconds or math.inf, RETRY_FAILED_SECONDS)
     await store.wait_for_change(snapshot.version, kinds, selectors=selectors, timeout_seconds=timeout_seconds)
 
 

@@ -6,10 +6,12 @@ and certificates.
 
 import dataclasses
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.manager.core.leader.failures import Isolate
 from pyswarm.manager.core.operations.network_removal import network_removal_changes
 from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.operations.services import changed_service, created_service, new_service, removed_service
@@ -20,10 +22,20 @@ from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, proxy_servic
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.checks import check_proxy_can_run
-from pyswarm.manager.features.routes.handover import pending_handovers, plain_http_backends, served_certificates
+from pyswarm.manager.features.routes.handover import (
+    pending_handovers,
+    plain_http_backends,
+    proxy_files,
+    served_certificates,
+)
 from pyswarm.manager.features.routes.haproxy.config import render
 from pyswarm.manager.features.routes.haproxy.container import container_spec
-from pyswarm.manager.features.routes.haproxy.maps import Backend, third_release_maps
+from pyswarm.manager.features.routes.haproxy.maps import (
+    Backend,
+    has_current_options,
+    parse_route_maps,
+    third_release_maps,
+)
 from pyswarm.manager.features.routes.protection import password_files
 from pyswarm.manager.features.routes.proxy_service import proxy_service_spec, remove_surplus_replicas
 from pyswarm.manager.features.routes.settings import with_defaults
@@ -36,9 +48,12 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Config, Network, Secret, Service
-from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, Proxy
-from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec, payload_ids_of
+from pyswarm.proto.model.routes import NO_OPTIONS, PROXY_NAME, HostCertificate, Proxy, RouteOptions
+from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec, SecretSpec, ServiceSpec, payload_ids_of
 from pyswarm.proto.model.states import UpdateState
+
+_NOBODY: Final = ("0.0.0.0/32",)
+"""An allow list that no client matches."""
 
 
 class ProxyPlan(Struct, frozen=True):
@@ -49,8 +64,11 @@ class ProxyPlan(Struct, frozen=True):
     cleanup: tuple[Change, ...] = ()
 
 
-def plan_proxy(snapshot: Snapshot, *, new_id: NewId, now: float) -> ProxyPlan:
-    """Raises AlreadyExists if the proxy's name or ports are taken, and ResourceExhausted if its network is full."""
+def plan_proxy(snapshot: Snapshot, *, new_id: NewId, now: float, isolate: Isolate | None = None) -> ProxyPlan:
+    """Raises AlreadyExists if the proxy's name or ports are taken, and ResourceExhausted if its network is full.
+
+    With `isolate`, a service whose routes cannot be planned has them closed, so that the others can still change.
+    """
     routes, proxy = all_routes(snapshot), snapshot.find(Proxy, PROXY_NAME)
     if not routes:
         return _removal(snapshot)
@@ -61,6 +79,51 @@ def plan_proxy(snapshot: Snapshot, *, new_id: NewId, now: float) -> ProxyPlan:
         return ProxyPlan(preparation=network)
     if not proxy.placeholder_pem:
         return ProxyPlan()
+    try:
+        container, payloads = _container(snapshot, proxy, routes, new_id, now)
+    except Exception:
+        if isolate is None or (plannable := _with_failing_closed(snapshot, proxy, routes, now, isolate)) is None:
+            raise
+        container, payloads = _container(snapshot, proxy, plannable, new_id, now)
+    changes = _service_changes(snapshot, proxy_service_spec(snapshot, with_defaults(proxy.spec), container), new_id)
+    needed = _needed_ids(snapshot.with_changes(changes, version=snapshot.version + 1))
+    return ProxyPlan(tuple(payloads.created), with_preconditions(snapshot, changes), _cleanup(snapshot, needed))
+
+
+def _with_failing_closed(
+    snapshot: Snapshot, proxy: Proxy, routes: Sequence[ServiceRoute], now: float, isolate: Isolate
+) -> list[ServiceRoute] | None:
+    """Return the routes, with those of each service that cannot be planned alone closed; None to change nothing.
+
+    If every service fails, the fault is probably not theirs, and the proxy's current files serve them better, unless a
+    route waits for its protection.
+    """
+    failing_ids = {service.id for _, service in routes}
+    for id in sorted(failing_ids):
+        with isolate("service", id, step="routes"):
+            _container(snapshot, proxy, [item for item in routes if item.service.id == id], lambda: "trial", now)
+            failing_ids.remove(id)
+    if all(service.id in failing_ids for _, service in routes):
+        maps = parse_route_maps(proxy_files(snapshot))
+        if all(has_current_options(maps, route) for route, _ in routes if route.options.is_protected):
+            return None
+    return [_closed(item) if item.service.id in failing_ids else item for item in routes]
+
+
+def _closed(item: ServiceRoute) -> ServiceRoute:
+    """Return a route that forwards nothing. If it were left out, a shorter path or a wildcard would get its requests.
+
+    A protected route stays protected, so that the other routes of its host still refuse other spellings of its path.
+    """
+    options = RouteOptions(allow=_NOBODY) if item.route.options.is_protected else NO_OPTIONS
+    return ServiceRoute(
+        replace(item.route, certificate="", options=options), replace(item.service, virtual_addresses=())
+    )
+
+
+def _container(
+    snapshot: Snapshot, proxy: Proxy, routes: Sequence[ServiceRoute], new_id: NewId, now: float
+) -> tuple[ContainerSpec, "_Payloads"]:
     payloads, settings = _Payloads(snapshot, new_id), with_defaults(proxy.spec)
     certificates = dict(_certificates(snapshot, with_shared_certificates(snapshot, routes), payloads))
     previous = {route: handover.backend for route, handover in pending_handovers(snapshot, routes).items()}
@@ -80,9 +143,7 @@ def plan_proxy(snapshot: Snapshot, *, new_id: NewId, now: float) -> ProxyPlan:
         certificates=certificates,
         placeholder=payloads.secret("placeholder", proxy.placeholder_pem.encode()),
     )
-    changes = _service_changes(snapshot, proxy_service_spec(snapshot, settings, container), new_id)
-    needed = _needed_ids(snapshot.with_changes(changes, version=snapshot.version + 1))
-    return ProxyPlan(tuple(payloads.created), with_preconditions(snapshot, changes), _cleanup(snapshot, needed))
+    return container, payloads
 
 
 class _Payloads:

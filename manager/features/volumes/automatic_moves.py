@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.manager.core.leader.failures import Isolate, no_isolation
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget
 from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, reboot_request
@@ -43,14 +44,16 @@ def plan_automatic_moves(
     new_id: Callable[[], str],
     available_bytes: Mapping[str, int] = NO_SIZES,
     used_bytes: Mapping[str, int] = NO_SIZES,
+    isolate: Isolate = no_isolation,
 ) -> Plan:
     nodes = ClusterNodes(snapshot, available_bytes=available_bytes, used_bytes=used_bytes)
     planner, plan = _MovePlanner(snapshot, nodes, now, new_id), Plan()
     for node, volumes in _idle_sets(snapshot, nodes):
-        if len(plan.changes) < RECORDS_PER_PLAN_MAX and (updates := _set_id_updates(volumes)):
-            plan += Plan(updates, why=f"the set of cluster volume {volumes[0].name} is recorded")
-        elif planner.started < MOVES_PER_PLAN and (reason := move_reason(snapshot, nodes, node, volumes)):
-            plan += planner.plan(volumes, reason)
+        with isolate("volume", volumes[0].id, step="move"):
+            if len(plan.changes) < RECORDS_PER_PLAN_MAX and (updates := _set_id_updates(volumes)):
+                plan += Plan(updates, why=f"the set of cluster volume {volumes[0].name} is recorded")
+            elif planner.started < MOVES_PER_PLAN and (reason := move_reason(snapshot, nodes, node, volumes)):
+                plan += planner.plan(volumes, reason)
     return plan
 
 

@@ -88,6 +88,7 @@ class VolumeLoop:
         """Start the creation and the automatic moves of cluster volumes."""
         inputs: dict[str, Any] = {
             "new_id": self._entropy.new_id,
+            "isolate": self._failures.isolate,
             "available_bytes": self._pools.available_bytes(),
             "used_bytes": self._pools.used_bytes(self._store.view),
         }
@@ -98,10 +99,11 @@ class VolumeLoop:
         return min(delay_seconds, self._moves_at - self._clock.monotonic())
 
     def _housekeeping(self, snapshot: Snapshot) -> Iterator[tuple[_Decide, Kind | None, str]]:
-        yield partial(plan_schedule, new_id=self._entropy.new_id), None, ""
-        yield partial(plan_snapshots, new_id=self._entropy.new_id), None, ""
+        isolate = self._failures.isolate
+        yield partial(plan_schedule, new_id=self._entropy.new_id, isolate=isolate), None, ""
+        yield partial(plan_snapshots, new_id=self._entropy.new_id, isolate=isolate), None, ""
         yield partial(prune_operations), None, ""
-        yield partial(plan_standbys, pools=self._pools), None, ""
+        yield partial(plan_standbys, pools=self._pools, isolate=isolate), None, ""
         for volume in snapshot.all(ManagedVolume):
             if volume.copies or volume.sealed_by:
                 yield partial(clean_up_volume, volume_id=volume.id), "volume", volume.id

@@ -4,25 +4,30 @@ A policy that `volume update` has set takes precedence. If the labels of two ser
 sorts first decides.
 """
 
-from collections.abc import Iterator, Mapping
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.backup_labels import backup_label_problems, labelled_mounts, policy_of
 from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.core.leader.failures import Isolate
 from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
 from pyswarm.manager.core.volumes.locations import has_run, name_on_node
 from pyswarm.manager.core.volumes.records import create_or_update, find_record, record_for, with_current_node
 from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocation_of
 from pyswarm.manager.features.volumes.operations import operation_on
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
-from pyswarm.manager.store.changes import Change, Delete, Update
+from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import BackupPolicy, BackupStatus, ManagedVolume
+
+LABEL_CHECK_SECONDS: Final = 60.0
+"""Task updates do not wake the caller, so new volumes of global services and jobs are found by polling."""
 
 
 class LabelledVolume(NamedTuple):
@@ -34,13 +39,38 @@ class LabelledVolume(NamedTuple):
 
 def labelled_volumes(snapshot: Snapshot) -> dict[str, LabelledVolume]:
     """Return the volumes that services label for backups, by name."""
-    services = [service for service in snapshot.services() if labelled_mounts(service.spec.task_template)]
+    return _by_name(use for service in _labelling_services(snapshot) for use in _labelled_uses(snapshot, service))
+
+
+def policy_changes(snapshot: Snapshot, *, now: float, isolate: Isolate) -> Plan:
+    """Make the records follow the labels.
+
+    While a service's labels cannot be read, every stored policy stays, because it may be that service's.
+    """
+    services, uses = _labelling_services(snapshot), []
+    for service in services:
+        with isolate("service", service.id, step="backup labels"):
+            uses.append(list(_labelled_uses(snapshot, service)))
+    labelled, changes = _by_name(chain.from_iterable(uses)), list[Change]()
+    for volume in snapshot.all(ManagedVolume):
+        if len(uses) == len(services) or not volume.policy.target:
+            with isolate("volume", volume.id, step="backup labels"):
+                changes += _record_changes(snapshot, volume, labelled, now)
+    changes += _new_records(snapshot, labelled, now)
+    return Plan(tuple(changes), now + LABEL_CHECK_SECONDS if labelled else None)
+
+
+def _labelling_services(snapshot: Snapshot) -> list[Service]:
+    services = (service for service in snapshot.services() if labelled_mounts(service.spec.task_template))
+    return sorted(services, key=lambda service: service.spec.name)
+
+
+def _by_name(uses: Iterable[tuple[str, BackupPolicy, str]]) -> dict[str, LabelledVolume]:
     volumes: dict[str, LabelledVolume] = {}
-    for service in sorted(services, key=lambda service: service.spec.name):
-        for name, policy, node_id in _labelled_uses(snapshot, service):
-            volume = volumes.setdefault(name, LabelledVolume(policy, set()))
-            if node_id:
-                volume.node_ids.add(node_id)
+    for name, policy, node_id in uses:
+        volume = volumes.setdefault(name, LabelledVolume(policy, set()))
+        if node_id:
+            volume.node_ids.add(node_id)
     return volumes
 
 
@@ -65,22 +95,23 @@ def _labelled_uses(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, 
             yield name, policy, node.id if node is not None and has_data else ""
 
 
-def policy_changes(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], *, now: float) -> Iterator[Change]:
-    """Yield the changes that make the records follow the labels."""
-    for stored in snapshot.all(ManagedVolume):
-        volume = with_current_node(snapshot, stored)
-        # A volume that is being converted still has its labels' policy, until provisioning.py derives the new one.
-        is_local = volume.cluster is None
-        follows_labels = is_local and (volume.policy.is_from_labels or not volume.policy.target)
-        if volume.name in labelled and follows_labels:
-            volume = with_policy(volume, labelled[volume.name].policy, now=now)
-        elif is_local and volume.policy.is_from_labels:
-            volume = with_policy(volume, BackupPolicy(), now=now)
-            if _has_no_history(volume) and operation_on(snapshot, volume.name, volume.node_id) is None:
-                yield Delete("volume", volume.id, volume.version)
-                continue
-        if volume != stored:
-            yield Update(volume)
+def _record_changes(
+    snapshot: Snapshot, stored: ManagedVolume, labelled: Mapping[str, LabelledVolume], now: float
+) -> list[Change]:
+    volume = with_current_node(snapshot, stored)
+    # A volume that is being converted still has its labels' policy, until provisioning.py derives the new one.
+    is_local = volume.cluster is None
+    follows_labels = is_local and (volume.policy.is_from_labels or not volume.policy.target)
+    if volume.name in labelled and follows_labels:
+        volume = with_policy(volume, labelled[volume.name].policy, now=now)
+    elif is_local and volume.policy.is_from_labels:
+        volume = with_policy(volume, BackupPolicy(), now=now)
+        if _has_no_history(volume) and operation_on(snapshot, volume.name, volume.node_id) is None:
+            return [Delete("volume", volume.id, volume.version)]
+    return [] if volume == stored else [Update(volume)]
+
+
+def _new_records(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], now: float) -> Iterator[Change]:
     for name, (policy, node_ids) in labelled.items():
         unrecorded = {id for id in node_ids if find_record(snapshot, name, id) is None}
         # The task history also covers nodes that the slot has since left, so check where the volume is now.

@@ -12,6 +12,7 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.core.leader.failures import Isolate, no_isolation
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, current_operation, is_new, with_cluster
 from pyswarm.manager.core.volumes.cluster_users import (
     ClusterUsers,
@@ -51,9 +52,10 @@ def plan_provisioning(
     available_bytes: Mapping[str, int] = NO_SIZES,
     used_bytes: Mapping[str, int] = NO_SIZES,
     pools: PoolReports | None = None,
+    isolate: Isolate = no_isolation,
 ) -> Plan:
     """Plan the creation of new volumes. A dry run passes no `pools`, and leaves the stored holds as they are."""
-    if changes := (*_policy_changes(snapshot, now), *_remove_converted_locations(snapshot)):
+    if changes := (*_policy_changes(snapshot, now, isolate), *_remove_converted_locations(snapshot)):
         return Plan(changes, why="cluster volumes were configured or converted")
     new = {volume.name: volume for volume in snapshot.all(ManagedVolume) if is_new(volume)}
     if not new:
@@ -69,21 +71,22 @@ def plan_provisioning(
     for name in sorted(new):
         if name not in new or started == SETS_PER_PLAN:
             continue
-        whole_set = nodes.records_of_set(name)
-        volumes = [new.pop(vol.name) for vol in whole_set if vol.name in new]
-        users = nodes.active_users(volumes)
-        is_busy = any(snapshot.ids_by(VolumeOperation, "volume", vol.name) for vol in whole_set)
-        if is_busy or any(map(is_held, whole_set)) or not any(map(_is_waiting, users)):
-            continue
-        failures = failures_by_id.get(volumes[0].id, [])
-        if (due_at := retry_at(failures, now=now)) > now:
-            plan += Plan(recheck_at=due_at)
-        elif (node := _node_for(snapshot, nodes, whole_set, failures)) is not None:
-            nodes.reserve(volumes, node)
-            converted = [vol.name for vol in volumes if vol.node_id and _must_have_data(snapshot, vol, users)]
-            creation = start_create(snapshot, volumes, node, now, new_id, converted=converted)
-            plan += Plan(tuple(creation), why=f"cluster volume {name} is created")
-            started += 1
+        with isolate("volume", new[name].id, step="creation"):
+            whole_set = nodes.records_of_set(name)
+            volumes = [new.pop(vol.name) for vol in whole_set if vol.name in new]
+            users = nodes.active_users(volumes)
+            is_busy = any(snapshot.ids_by(VolumeOperation, "volume", vol.name) for vol in whole_set)
+            if is_busy or any(map(is_held, whole_set)) or not any(map(_is_waiting, users)):
+                continue
+            failures = failures_by_id.get(volumes[0].id, [])
+            if (due_at := retry_at(failures, now=now)) > now:
+                plan += Plan(recheck_at=due_at)
+            elif (node := _node_for(snapshot, nodes, whole_set, failures)) is not None:
+                nodes.reserve(volumes, node)
+                converted = [vol.name for vol in volumes if vol.node_id and _must_have_data(snapshot, vol, users)]
+                creation = start_create(snapshot, volumes, node, now, new_id, converted=converted)
+                plan += Plan(tuple(creation), why=f"cluster volume {name} is created")
+                started += 1
     return plan
 
 
@@ -117,13 +120,14 @@ def _must_have_data(snapshot: Snapshot, volume: ManagedVolume, users: Sequence[V
     )
 
 
-def _policy_changes(snapshot: Snapshot, now: float) -> Iterator[Change]:
+def _policy_changes(snapshot: Snapshot, now: float, isolate: Isolate) -> Iterator[Change]:
     """Apply changed options to backup policies and sizes. Writing a service cannot do this, as it has no clock."""
     for volume in snapshot.all(ManagedVolume):
         if volume.cluster is None or volume.cluster.is_removing:
             continue
-        if (configured := with_options(volume, volume.cluster.options, now)) != volume:
-            yield Update(configured)
+        with isolate("volume", volume.id, step="options"):
+            if (configured := with_options(volume, volume.cluster.options, now)) != volume:
+                yield Update(configured)
 
 
 def _rolled_back_conversions(

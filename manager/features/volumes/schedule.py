@@ -6,15 +6,17 @@ operations and records their results.
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.manager.core.leader.failures import Isolate, no_isolation
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import is_usable, restore_reading_from
 from pyswarm.manager.features.volumes.health import DAY_SECONDS, last_success_at, next_backup_at
 from pyswarm.manager.features.volumes.operations import new_operation, node_refusal, start_changes, with_comparison
-from pyswarm.manager.features.volumes.policies import labelled_volumes, policy_changes
+from pyswarm.manager.features.volumes.policies import policy_changes
 from pyswarm.manager.features.volumes.sets import volume_set
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -26,21 +28,20 @@ OPERATIONS_PER_NODE_MAX: Final = 2
 VERIFY_INTERVAL_SECONDS: Final = 7 * DAY_SECONDS
 VERIFY_RETRY_SECONDS: Final = 6 * 3600
 
-LABEL_CHECK_SECONDS: Final = 60.0
-"""Task updates do not wake the caller, so new volumes of global services and jobs are found by polling."""
 
 RECORDS_PER_PLAN_MAX: Final = 100
 """Keeps a plan within one Raft entry: a record lists all its backups."""
 
 
-def plan_schedule(snapshot: Snapshot, *, now: float, new_id: Callable[[], str]) -> Plan:
+def plan_schedule(
+    snapshot: Snapshot, *, now: float, new_id: Callable[[], str], isolate: Isolate = no_isolation
+) -> Plan:
     """Return the changes that are due, and when to check again. Call it again after committing any changes."""
     if not snapshot.count("target") and not snapshot.count("volume"):
         return Plan()
-    labelled = labelled_volumes(snapshot)
-    plan = Plan(recheck_at=now + LABEL_CHECK_SECONDS if labelled else None)
-    if changes := tuple(policy_changes(snapshot, labelled, now=now)):
-        return plan + Plan(changes[:RECORDS_PER_PLAN_MAX], why="backup policies follow their labels")
+    plan = policy_changes(snapshot, now=now, isolate=isolate)
+    if plan.changes:
+        return replace(plan, changes=plan.changes[:RECORDS_PER_PLAN_MAX], why="backup policies follow their labels")
     by_node: defaultdict[str, list[ManagedVolume]] = defaultdict(list)
     for volume in snapshot.all(ManagedVolume):
         target = snapshot.find(BackupTarget, volume.policy.target)
@@ -48,7 +49,7 @@ def plan_schedule(snapshot: Snapshot, *, now: float, new_id: Callable[[], str]) 
             by_node[volume.node_id].append(volume)
     for node_id, volumes in by_node.items():
         if len(plan.changes) < RECORDS_PER_PLAN_MAX:
-            plan += _plan_node(snapshot, node_id, volumes, now, new_id)
+            plan += _plan_node(snapshot, node_id, volumes, now, new_id, isolate)
     return plan
 
 
@@ -62,12 +63,21 @@ def next_verify_at(volume: ManagedVolume) -> float | None:
 
 
 def _plan_node(
-    snapshot: Snapshot, node_id: str, volumes: Sequence[ManagedVolume], now: float, new_id: Callable[[], str]
+    snapshot: Snapshot,
+    node_id: str,
+    volumes: Sequence[ManagedVolume],
+    now: float,
+    new_id: Callable[[], str],
+    isolate: Isolate,
 ) -> Plan:
     """Start a node's due operations. Those that must wait need no timer: whatever unblocks them is a store write."""
-    backup_at = {volume.id: next_backup_at(volume) for volume in volumes}
-    verify_at = {volume.id: at for volume in volumes if (at := next_verify_at(volume)) is not None}
-    recheck_at = min((at for at in (*backup_at.values(), *verify_at.values()) if at > now), default=None)
+    backup_at, verify_at = dict.fromkeys((volume.id for volume in volumes), inf), {}
+    for volume in volumes:
+        with isolate("volume", volume.id, step="backup times"):
+            backup_at[volume.id] = next_backup_at(volume)
+            if (at := next_verify_at(volume)) is not None:
+                verify_at[volume.id] = at
+    recheck_at = min((at for at in (*backup_at.values(), *verify_at.values()) if now < at < inf), default=None)
     operations = snapshot.found_by(VolumeOperation, "node", node_id)
     busy = {part.volume_id for operation in operations for part in operation.volumes}
     busy.update(vol.id for vol in volumes if vol.cluster is not None and restore_reading_from(snapshot, vol))
@@ -84,19 +94,20 @@ def _plan_node(
         for volume in candidates:
             if free_slots <= 0 or volume.id in busy:
                 continue
-            group = _backed_up_with(snapshot, volume, volumes, due) if kind is OperationKind.BACKUP else [volume]
-            if busy.isdisjoint(vol.id for vol in group):
-                operation = replace(
-                    new_operation(kind, new_id(), group, now=now),
-                    target=volume.policy.target,
-                    is_live=volume.policy.is_live and kind is OperationKind.BACKUP,
-                )
-                standby_id = "" if volume.cluster is None else volume.cluster.standby_node_id
-                if kind is OperationKind.VERIFY and not is_lost(snapshot.node(standby_id)):
-                    operation = with_comparison(operation, standby_id)
-                changes += start_changes(snapshot, operation, group)
-                busy.update(vol.id for vol in group)
-                free_slots -= 1
+            with isolate("volume", volume.id, step="backup"):
+                group = _backed_up_with(snapshot, volume, volumes, due) if kind is OperationKind.BACKUP else [volume]
+                if busy.isdisjoint(vol.id for vol in group):
+                    operation = replace(
+                        new_operation(kind, new_id(), group, now=now),
+                        target=volume.policy.target,
+                        is_live=volume.policy.is_live and kind is OperationKind.BACKUP,
+                    )
+                    standby_id = "" if volume.cluster is None else volume.cluster.standby_node_id
+                    if kind is OperationKind.VERIFY and not is_lost(snapshot.node(standby_id)):
+                        operation = with_comparison(operation, standby_id)
+                    changes += start_changes(snapshot, operation, group)
+                    busy.update(vol.id for vol in group)
+                    free_slots -= 1
     return Plan(tuple(changes), recheck_at, "backups or checks are due" if changes else "")
 
 

@@ -2,8 +2,8 @@
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -56,6 +56,9 @@ _LOCAL_BATCH: Final = 20
 _PROXY_POLL_SECONDS: Final = 0.5
 """Polling while the proxy starts is cheaper than watching all tasks all the time."""
 
+_FAILED_HOST_SECONDS: Final = 60.0
+"""The wait after an unexpected error. Each attempt may count towards the CA's rate limits."""
+
 _SLEEP_SECONDS_MAX: Final = 60.0
 """Sleeps are capped, because timers do not notice when the clock is set."""
 
@@ -91,6 +94,8 @@ class _CertificateLoop:
         self._group = group
         self._changed = asyncio.Event()
         self._jobs: dict[str, _HostJob] = {}
+        self._retry_at: dict[str, float] = {}
+        """By host: until when it is left alone after an unexpected error."""
 
     async def run(self, failures: LoopFailures) -> None:
         self._failures = failures
@@ -99,6 +104,8 @@ class _CertificateLoop:
             self._changed.clear()
             # A restart would cancel the running jobs.
             recheck_at = await retry_transient(self._reconcile, failures.feature)
+            if failures.recent():
+                recheck_at = min(recheck_at, self._clock.now() + _FAILED_HOST_SECONDS)
             seconds = None if recheck_at == math.inf else min(recheck_at - self._clock.now(), _SLEEP_SECONDS_MAX)
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
@@ -123,9 +130,13 @@ class _CertificateLoop:
             if has_routes(snapshot):
                 await self._writer.write([Update(with_new_keys(proxy, now=now))])
             return math.inf
-        busy_hosts = set(self._jobs)  # a job that ends while the thread runs is still due in this snapshot
+        self._retry_at = {host: at for host, at in self._retry_at.items() if now < at <= now + _FAILED_HOST_SECONDS}
+        # A job that ends while the thread runs is still due in this snapshot.
+        busy_hosts = {*self._jobs, *self._retry_at}
         # Parsing users' certificates is too slow for the event loop.
-        plan = await asyncio.to_thread(reconcile_records, snapshot, account_of(proxy), now=now)
+        plan = await asyncio.to_thread(
+            reconcile_records, snapshot, account_of(proxy), now=now, isolate=self._failures.isolate
+        )
         if plan.changes:
             await self._writer.write_batch(plan.changes)
             return now
@@ -144,15 +155,19 @@ class _CertificateLoop:
         if due and not is_proxy_running(snapshot):
             return now + _PROXY_POLL_SECONDS
         self._start_jobs(snapshot, proxy, due, now)
-        return min([plan.recheck_at or math.inf, *later])
+        return min([plan.recheck_at or math.inf, *later, *self._retry_at.values()])
 
     async def _sign(self, proxy: Proxy, records: Sequence[HostCertificate], hosts: Collection[str], now: float) -> None:
         """Sign certificates for `records` with the local CA. `hosts` lists every host that the local CA serves."""
         extended = with_local_names(proxy, hosts, now=now)
         changes: list[Change] = [] if extended == proxy else [Update(extended)]
         for record in records:
-            bundle, secret_id = inspect_pem(sign_locally(proxy, record.id, now=now).encode()), self._entropy.new_id()
-            changes += store_certificate(record, bundle, issuer=LOCAL_ISSUER, secret_id=secret_id, now=now).changes
+            with self._isolate(record.id, "signing"):
+                bundle, secret_id = (
+                    inspect_pem(sign_locally(proxy, record.id, now=now).encode()),
+                    self._entropy.new_id(),
+                )
+                changes += store_certificate(record, bundle, issuer=LOCAL_ISSUER, secret_id=secret_id, now=now).changes
         await self._writer.write(changes)
 
     def _start_jobs(self, snapshot: Snapshot, proxy: Proxy, due: Sequence[HostCertificate], now: float) -> None:
@@ -161,16 +176,15 @@ class _CertificateLoop:
         for record in queue:
             if len(self._jobs) >= JOBS_MAX:
                 return
-            secret, account = (
-                snapshot.secret(record.secret_id),
-                account_for_host(snapshot, account_of(proxy), record.id),
-            )
-            job = next_job(record, account, pem=secret.spec.data if secret else b"", now=now)
-            if isinstance(job, CompleteOrder) and job.record is not None and not job.record.is_written:
-                credentials = credentials_of(snapshot, provider=job.record.provider, secret_name=job.record.secret)
-                self._start(WriteRecord(account, job.host, job.record, credentials))
-            else:
-                self._start(job)
+            with self._isolate(record.id, "next job"):
+                secret = snapshot.secret(record.secret_id)
+                account = account_for_host(snapshot, account_of(proxy), record.id)
+                job = next_job(record, account, pem=secret.spec.data if secret else b"", now=now)
+                if isinstance(job, CompleteOrder) and job.record is not None and not job.record.is_written:
+                    credentials = credentials_of(snapshot, provider=job.record.provider, secret_name=job.record.secret)
+                    self._start(WriteRecord(account, job.host, job.record, credentials))
+                else:
+                    self._start(job)
 
     def _start(self, job: _HostJob) -> None:
         """Start the job unless it must wait for another, whose end wakes the loop.
@@ -184,6 +198,12 @@ class _CertificateLoop:
             self._group.create_task(self._attempt(job), name="certificate-job")
 
     async def _attempt(self, job: _HostJob) -> None:
+        with self._isolate(job.host, "job"):
+            await self._run_and_record(job)
+        del self._jobs[job.host]
+        self._changed.set()
+
+    async def _run_and_record(self, job: _HostJob) -> None:
         outcome = await self._run_job(job)
         if isinstance(outcome, SelfTestFailed | AcmeFailed):
             log.warning("certificate job failed", host=job.host, job=type(job).__name__, reason=outcome.error)
@@ -197,8 +217,13 @@ class _CertificateLoop:
             return record_outcome(snapshot, job, outcome, now=now, jitter=jitter, new_id=self._entropy.new_id)
 
         await retry_transient(partial(self._writer.update, decide), self._failures.feature)
-        del self._jobs[job.host]
-        self._changed.set()
+
+    @contextmanager
+    def _isolate(self, host: str, step: str) -> Iterator[None]:
+        with self._failures.isolate("certificate", host, step=step):
+            yield
+            return
+        self._retry_at[host] = self._clock.now() + _FAILED_HOST_SECONDS
 
 
 def _is_relevant(object: Object | None) -> bool:

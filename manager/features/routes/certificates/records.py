@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.validation.routes import uses_dns
+from pyswarm.manager.core.leader.failures import Isolate, no_isolation
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.references.proxy_network import proxy_settings
 from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, needed_record
@@ -73,7 +74,7 @@ def is_proxy_running(snapshot: Snapshot) -> bool:
     return service is not None and snapshot.running_of_service(service.id) > 0
 
 
-def reconcile_records(snapshot: Snapshot, account: AcmeAccount, *, now: float) -> Plan:
+def reconcile_records(snapshot: Snapshot, account: AcmeAccount, *, now: float, isolate: Isolate = no_isolation) -> Plan:
     """Match the records to the routes and ACME settings, and delete unused ones. The changes are independent."""
     settings = proxy_settings(snapshot)
     hosts = {
@@ -85,26 +86,29 @@ def reconcile_records(snapshot: Snapshot, account: AcmeAccount, *, now: float) -
     def digest_of(host: str) -> str:
         return LOCAL_ISSUER if is_signed_locally(snapshot, host) else _digest(account_for_host(snapshot, account, host))
 
-    new_hosts = sorted(host for host in hosts if snapshot.find(HostCertificate, host) is None)
-    changes: list[Change] = [Create(HostCertificate(id=host, settings_digest=digest_of(host))) for host in new_hosts]
+    changes: list[Change] = []
+    for host in sorted(host for host in hosts if snapshot.find(HostCertificate, host) is None):
+        with isolate("proxy", PROXY_NAME, step=f"first record of {host}"):
+            changes.append(Create(HostCertificate(id=host, settings_digest=digest_of(host))))
     removal_times = []
     for stored in snapshot.all(HostCertificate):
-        record = replace(stored, unrouted_at=0.0 if stored.id in hosts else stored.unrouted_at or now)
-        if record.unrouted_at and needed_record(record) is not None:
-            record = replace(record, order=None)
-        if record.unrouted_at and not record.challenge_records:
-            if now >= record.unrouted_at + RETENTION_SECONDS:
-                changes.append(Delete("certificate", record.id, record.version))
-                continue
-            removal_times.append(record.unrouted_at + RETENTION_SECONDS)
-        if record.secret_id and snapshot.secret(record.secret_id) is None:
-            record = replace(record, secret_id="", issuer="", expires_at=0.0, renew_at=0.0, next_attempt_at=0.0)
-        if record.settings_digest != (digest := digest_of(record.id)):
-            record = _after_new_settings(
-                replace(record, settings_digest=digest), account_for_host(snapshot, account, record.id)
-            )
-        if record != stored:
-            changes.append(Update(record))
+        with isolate("certificate", stored.id, step="record"):
+            record = replace(stored, unrouted_at=0.0 if stored.id in hosts else stored.unrouted_at or now)
+            if record.unrouted_at and needed_record(record) is not None:
+                record = replace(record, order=None)
+            if record.unrouted_at and not record.challenge_records:
+                if now >= record.unrouted_at + RETENTION_SECONDS:
+                    changes.append(Delete("certificate", record.id, record.version))
+                    continue
+                removal_times.append(record.unrouted_at + RETENTION_SECONDS)
+            if record.secret_id and snapshot.secret(record.secret_id) is None:
+                record = replace(record, secret_id="", issuer="", expires_at=0.0, renew_at=0.0, next_attempt_at=0.0)
+            if record.settings_digest != (digest := digest_of(record.id)):
+                record = _after_new_settings(
+                    replace(record, settings_digest=digest), account_for_host(snapshot, account, record.id)
+                )
+            if record != stored:
+                changes.append(Update(record))
     return Plan(tuple(changes), min(removal_times, default=None)) + _delete_unused_secrets(snapshot, now)
 
 

@@ -10,6 +10,7 @@ from typing import Final
 from pyswarm.common.restic.retention import ids_kept_by_rules, parse_keep
 from pyswarm.common.specs.cluster_volumes import SCHEDULED_SNAPSHOTS_MAX, cluster_options
 from pyswarm.common.values.cron import next_run_time
+from pyswarm.manager.core.leader.failures import Isolate, no_isolation
 from pyswarm.manager.core.volumes.cluster_state import SCHEDULE_REASON, cluster_of, is_healthy, with_cluster
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.features.volumes.cluster.builders import start_snapshot
@@ -31,9 +32,12 @@ PENDING_JOBS_MAX: Final = 100
 """No snapshot is scheduled while a volume has this many jobs, which pile up if a node fails to delete snapshots."""
 
 
-def plan_snapshots(snapshot: Snapshot, *, now: float, new_id: NewId) -> Plan:
+def plan_snapshots(snapshot: Snapshot, *, now: float, new_id: NewId, isolate: Isolate = no_isolation) -> Plan:
     """Start the snapshots that are due. Those that must wait need no timer, because the leader's loop polls."""
-    times = {volume.id: at for volume in snapshot.all(ManagedVolume) if (at := next_snapshot_at(volume, now=now))}
+    times = {}
+    for volume in snapshot.all(ManagedVolume):
+        with isolate("volume", volume.id, step="snapshot times"):
+            times[volume.id] = next_snapshot_at(volume, now=now)
     recheck_at = min((at for at in times.values() if at > now), default=None)
     due = [volume for volume in snapshot.all(ManagedVolume) if 0 < times.get(volume.id, 0) <= now]
     if not due:
@@ -45,12 +49,13 @@ def plan_snapshots(snapshot: Snapshot, *, now: float, new_id: NewId) -> Plan:
         has_room = running[volume.node_id] < SNAPSHOTS_PER_NODE_MAX and len(changes) < RECORDS_PER_PLAN_MAX
         if volume.id in visited_ids or not has_room:
             continue
-        volumes = cluster_set(snapshot, volume, users)
-        visited_ids.update(vol.id for vol in volumes)
-        if all(_is_ready(snapshot, vol) for vol in volumes):
-            attempted = [with_cluster(vol, snapshot_attempted_at=now) for vol in volumes]
-            changes += start_snapshot(snapshot, attempted, now, new_id, reason=SCHEDULE_REASON)
-            running[volume.node_id] += 1
+        with isolate("volume", volume.id, step="snapshot"):
+            volumes = cluster_set(snapshot, volume, users)
+            visited_ids.update(vol.id for vol in volumes)
+            if all(_is_ready(snapshot, vol) for vol in volumes):
+                attempted = [with_cluster(vol, snapshot_attempted_at=now) for vol in volumes]
+                changes += start_snapshot(snapshot, attempted, now, new_id, reason=SCHEDULE_REASON)
+                running[volume.node_id] += 1
     return Plan(tuple(changes), recheck_at, "snapshots are due" if changes else "")
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.manager.core.leader.failures import Isolate, no_isolation
 from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.volumes.cluster_state import (
@@ -34,20 +35,20 @@ REPLACE_AFTER_SECONDS: Final = 300.0
 """How long a standby may be down before it is replaced. Long enough that a reboot does not cause a full transfer."""
 
 
-def plan_standbys(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Plan:
+def plan_standbys(snapshot: Snapshot, pools: PoolReports, *, now: float, isolate: Isolate = no_isolation) -> Plan:
     nodes = ClusterNodes(snapshot)
     chooser = _StandbyChooser(snapshot, nodes, pools, now)
     changes: list[Update] = []
     for volumes in _replicated_sets(snapshot, nodes.users):
         if len(changes) >= RECORDS_PER_PLAN_MAX:
             break
-        if not all(is_settled(snapshot, vol) for vol in volumes):
-            continue
-        node_id = chooser.choose(volumes) if standby_interval(volumes) else ""
-        group = min(vol.id for vol in volumes) if node_id else ""
-        for volume in volumes:
-            if (changed := with_cluster(with_standby(volume, node_id, now=now), standby_group=group)) != volume:
-                changes.append(Update(changed))
+        with isolate("volume", volumes[0].id, step="standby"):
+            if not all(is_settled(snapshot, vol) for vol in volumes):
+                continue
+            node_id = chooser.choose(volumes) if standby_interval(volumes) else ""
+            group = min(vol.id for vol in volumes) if node_id else ""
+            changed = [with_cluster(with_standby(vol, node_id, now=now), standby_group=group) for vol in volumes]
+            changes += [Update(new) for old, new in zip(volumes, changed, strict=True) if new != old]
     return Plan(tuple(changes), why="standbys follow the volumes' options and the nodes" if changes else "")
 
 

@@ -5,12 +5,16 @@ import asyncio
 import pytest
 from lib.builders import a_cluster
 from lib.entropy import SeededEntropy
+from lib.notifier_cluster import LoopClock
 from lib.raft.single_node import SingleNodeConsensus
+from lib.sim.elapse import elapse
+from lib.sim.virtual_time import on_a_virtual_clock
 from lib.strict_failures import strict_failures
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.features.backups import cluster_backup_writer
 from pyswarm.manager.features.backups import targets as backup_targets
 from pyswarm.manager.features.backups.loop import back_up_cluster
@@ -52,3 +56,26 @@ async def test_a_new_volume_is_backed_up_to_every_target_that_is_not_paused(monk
         loop.cancel()
     broken = backup_targets.target_named(store.view, "broken").cluster_backup
     assert (broken.error, broken.succeeded_at) == ("no route\nFix it.", recent.succeeded_at)
+
+
+@on_a_virtual_clock
+async def test_a_bug_about_one_target_spares_the_others_and_is_retried_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
+    uploads: list[str] = []
+
+    async def upload(target: BackupTarget, *_: object, is_manual: bool) -> None:
+        uploads.append(target.id)
+        if target.id == "bad":
+            raise KeyError("bug")
+
+    monkeypatch.setattr(cluster_backup_writer, "_upload", upload)
+    store, clock = Store(), LoopClock()
+    writer = Writer(SingleNodeConsensus(store), store, clock=clock, entropy=SeededEntropy(1))
+    await writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    recent = BackupStatus(clock.now(), clock.now())
+    await writer.write([Create(BackupTarget(id=id, cluster_backup=recent)) for id in ("bad", "ok")])
+    failures = LoopFailures("backups", FailureLog(clock))
+    loop = asyncio.create_task(back_up_cluster(store, writer, clock, failures))
+    await elapse(100)
+    loop.cancel()
+    assert sorted(uploads) == ["bad", "bad", "ok"]
+    assert [failure.work.id for failure in failures.recent()] == ["bad"]

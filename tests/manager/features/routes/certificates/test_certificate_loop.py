@@ -14,6 +14,7 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from lib.strict_failures import strict_failures
 from msgspec.structs import replace
 
+from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.features.routes.certificates import jobs, loop, schedule
 from pyswarm.manager.features.routes.certificates.keys import names_outside_local_ca, sign_locally
 from pyswarm.manager.features.routes.certificates.status import certificate_status
@@ -53,6 +54,7 @@ class World:
         self.store, self.entropy = Store(), SeededEntropy(1)
         self.writer = Writer(SingleNodeConsensus(self.store), self.store, clock=self, entropy=self.entropy)
         self.self_test, self.outcomes, self.jobs, self.order_times = None, {}, [], []
+        self.failures = strict_failures()
 
     @classmethod
     async def routing(cls, *hosts):
@@ -97,7 +99,7 @@ class World:
         """Each call is a new leader, which knows only the store."""
         async with asyncio.TaskGroup() as group:
             run = loop.manage_certificates(
-                self.store, self.writer, self, self.entropy, strict_failures(), run_job=self.run_job
+                self.store, self.writer, self, self.entropy, self.failures, run_job=self.run_job
             )
             task = group.create_task(run)
             await elapse(seconds)
@@ -529,3 +531,22 @@ async def test_a_failed_removal_is_retried_beyond_the_hosts_retention_and_at_onc
     await world.lead(2)
     assert world.zone == {"foreign"}
     assert world.record() is None
+
+
+@on_a_virtual_clock
+async def test_an_error_about_one_host_spares_the_others_and_is_retried_slowly():
+    bad_hosts = [f"bad{number}.example.com" for number in range(loop.JOBS_MAX + 1)]
+    world, attempts = await World.routing(*bad_hosts, HOST), []
+    world.failures, run_job = LoopFailures("certificates", FailureLog(world)), world.run_job
+
+    async def faulty(job):
+        if job.host == HOST:
+            return await run_job(job)
+        attempts.append(job.host)
+        raise KeyError("bug")
+
+    world.run_job = faulty
+    await world.lead(100)
+    assert world.record().secret_id
+    assert sorted(attempts) == sorted(2 * bad_hosts)
+    assert sorted(failure.work.id for failure in world.failures.recent()) == bad_hosts
