@@ -168,6 +168,7 @@ class Servicers:
     @cached_property
     def alert_sources(self) -> AlertSources:
         return AlertSources(
+            node_id=self.config.node_id,
             store=self.store,
             clock=self.clock,
             pools=self.pools,

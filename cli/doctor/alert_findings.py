@@ -19,6 +19,7 @@ _RULES_BY_CHECK: Final[Mapping[str, tuple[str, ...]]] = {
     "floating": ("FloatingAddressFailed",),
     "services": ("PortNotServed",),
     "alerts": ("DetectionIncomplete",),
+    "features": ("FeatureFailing",),
 }
 """These alerts, and the others of volumes, are warnings in any state. Scripts that use `--strict` do not expect the
 remaining ones, so those are notes."""

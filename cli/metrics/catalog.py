@@ -49,6 +49,7 @@ METRICS: Final[Mapping[str, Definition]] = {
     "manager_memory_bytes": _gauge("Resident memory of the manager's process", *_NODE),
     "manager_relay_bytes_total": _counter("Bytes relayed for exec, attach, cp and port-forward", *_NODE),
     "manager_requests_total": _counter("Finished gRPC calls by status, without cancelled ones", *_NODE, "code"),
+    "manager_feature_failures": _gauge("Loops and objects of a feature that fail now, if any", *_NODE, "feature"),
     "manager_commit_seconds": _histogram("Time from appending a Raft entry to applying it, while leading", *_NODE),
     "manager_fsync_seconds": _histogram("Time until the manager sees that a journal write is durable", *_NODE),
     "manager_loop_lag_seconds": _histogram("How late the event loop runs Raft's heartbeat timer", *_NODE),

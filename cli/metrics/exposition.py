@@ -119,6 +119,8 @@ def _add_manager(series: _Series, manager: metrics_pb2.ManagerMetrics, *, hostna
     series.add("manager_relay_bytes_total", manager.relay_bytes, *labels)
     for code, count in manager.requests.items():
         series.add("manager_requests_total", count, *labels, code)
+    for feature, count in manager.failures.items():
+        series.add("manager_feature_failures", count, *labels, feature)
     series.add_histogram("manager_commit_seconds", manager.commit, *labels)
     series.add_histogram("manager_fsync_seconds", manager.fsync, *labels)
     series.add_histogram("manager_loop_lag_seconds", manager.loop_lag, *labels)

@@ -135,6 +135,15 @@ _RULES: Final = (
         hold_seconds=600,
     ),
     AlertRule(
+        "PyswarmFeatureFailing",
+        "critical",
+        "pyswarm_manager_feature_failures > 0",
+        "2m",
+        "The feature {feature} keeps failing on manager {node}.",
+        "pyswarm doctor",
+        hold_seconds=120,  # a failure that does not recur is forgotten sooner
+    ),
+    AlertRule(
         "PyswarmNodeDown",
         "warning",
         "pyswarm_node_ready == 0",

@@ -1,6 +1,7 @@
 """A healthy cluster on a virtual clock, as both the leader's detection and the exporter see it. Tests add faults."""
 
 from collections import Counter
+from contextlib import ExitStack
 from functools import cache
 from types import SimpleNamespace
 from typing import Any
@@ -18,6 +19,7 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.pem_files import certificate_to_pem
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.core.ca.root import new_key, self_signed_root
+from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.alerts.detection import detect_problems
 from pyswarm.manager.features.alerts.sources import AlertSources
@@ -31,6 +33,7 @@ from pyswarm.manager.features.volumes.api.volumes import list_volumes
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import FORMAT
+from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.alerts import Alert
@@ -64,6 +67,8 @@ class AlertWorld:
         """The fast and the slow ones of m1."""
         self.leader_change_times: list[float] = []
         self.ca_problem = ""
+        self.follower_failures: dict[str, int] = {}
+        self._supervised = ExitStack()
         self.proxy_responses: dict[str, bytes] = {}
         self.asked_proxies: list[str] = []
         self.incidents: tuple[Alert, ...] = ()
@@ -85,7 +90,9 @@ class AlertWorld:
             nodes=SimpleNamespace(clocks=SimpleNamespace(certificate_expiry=self.certificate_expiry.get)),
             usage=SimpleNamespace(summary=self._usage, oom_kills=SimpleNamespace(totals=self.survived_oom_kills)),
         )
+        self.failure_log = FailureLog(self.clock)
         self.sources = AlertSources(
+            node_id="m1",
             store=self,
             clock=self.clock,
             pools=self.pools,
@@ -133,6 +140,11 @@ class AlertWorld:
         self.start_task(TaskState.RUNNING if restarts else TaskState.READY)
         for task in tasks[::-1][self.view.cluster.spec.task_history_retention_limit :]:
             self.remove(task.id)
+
+    def fail(self, feature: str, kind: Kind | None = None, id: str = "") -> None:
+        """Let a loop of the leader fail once."""
+        with self._supervised.enter_context(self.failure_log.of_loop(feature)).isolate(kind, id):
+            raise KeyError("s3cret")
 
     def start_task(self, state: TaskState = TaskState.RUNNING, *, node: str = "w1", slot: int = 1) -> None:
         attempt = max(task.attempt for task in self.view.tasks_of_service("web")) + 1
@@ -218,8 +230,11 @@ class AlertWorld:
     async def _manager_metrics(self) -> metrics_pb2.ListManagerMetricsResponse:
         fsync = {"bounds_seconds": [0.1, 0.25], "counts": [*self.journal_writes, 0]}
         manager = {"node_id": "m1", "fsync": fsync, "leader_changes": len(self.leader_change_times)}
+        manager["failures"] = Counter(failure.feature for failure in self.failure_log.current(self.view))
         unused = {name: {"counts": [0]} for name in ("commit", "loop_lag")}
-        return metrics_pb2.ListManagerMetricsResponse(managers=[manager | unused])
+        follower = {"node_id": "m2", "failures": self.follower_failures, "fsync": fsync}
+        followers = [follower | unused] if self.follower_failures else []
+        return metrics_pb2.ListManagerMetricsResponse(managers=[manager | unused, *followers])
 
     async def _external_cas(self) -> ca_pb2.CheckExternalCAsResponse:
         servers = self.view.cluster.root_ca.external_cas

@@ -10,6 +10,7 @@ from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
+from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.features.alerts.delivery import DeliveryResult, Message
 from pyswarm.manager.features.alerts.notifier import Notifier
 from pyswarm.manager.features.alerts.silences import set_silence
@@ -45,7 +46,7 @@ class NotifierCluster:
         self.writer = Writer(self.consensus, self.store, clock=self.clock, entropy=self.entropy)
         self.problems: dict[str, Alert] = {}
         self.detection_error: Exception | None = None
-        self.loop_failure: Alert | None = None
+        self.failures = LoopFailures("alerts", FailureLog(self.clock))
         self.down: set[str] = set()
         """The destinations that refuse messages."""
         self.attempt_count = 0
@@ -84,7 +85,7 @@ class NotifierCluster:
             entropy=self.entropy,
             detect=self._detect,
             read_barrier=self.consensus.read_barrier,
-            report_failure=lambda alert: setattr(self, "loop_failure", alert),
+            failures=self.failures,
             deliver=self.deliver,
         )
         self.leader = asyncio.create_task(notifier.run())

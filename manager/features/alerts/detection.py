@@ -5,7 +5,7 @@ of the proxy's tasks are contacted; the nodes' usage comes from their heartbeats
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import partial
 from itertools import chain
 from math import inf
@@ -15,15 +15,16 @@ from pyswarm.common.alerts.catalogue import RATE_WINDOW_SECONDS, RULES, WINDOW_S
 from pyswarm.common.log import get_logger
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
+from pyswarm.manager.core.leader.failures import failure_cause
 from pyswarm.manager.core.references.proxy_network import has_routes
 from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.features.alerts.counter_window import GAP_SECONDS_MAX, CounterWindow
 from pyswarm.manager.features.alerts.floating_address import floating_address_alerts
 from pyswarm.manager.features.alerts.predicates import cluster
+from pyswarm.manager.features.alerts.predicates.failures import failure_alerts, follower_failure_alerts
 from pyswarm.manager.features.alerts.predicates.findings import (
     Findings,
     Unknown,
-    failure_cause,
     incomplete_detection,
     merge_findings,
 )
@@ -82,6 +83,11 @@ async def detect_problems(sources: AlertSources, previous: Iterable[Alert] = ())
     return await sources.detector.detect(previous)
 
 
+def own_failure_alerts(sources: AlertSources) -> Iterator[Alert]:
+    snapshot = sources.store.view
+    return failure_alerts(snapshot, sources.counters.failure_log.current(snapshot), node_id=sources.node_id)
+
+
 class Detector:
     """Keeps what one detection passes on to the next: its alerts, the counters' windows and recent responses."""
 
@@ -138,6 +144,7 @@ class Detector:
                 metric_findings = iter(_failed_source("the cluster's metrics", _METRIC_RULES, error))
         return chain(
             metric_findings,
+            own_failure_alerts(sources),
             *(task.result() for task in tasks),
             *(_isolated(source, rules, partial(find, snapshot, now)) for source, rules, find in SNAPSHOT_RULES),
         )
@@ -201,7 +208,12 @@ class Detector:
         status, response = await asyncio.gather(self._sources.raft_status(), self._sources.manager_metrics())
         counters = {manager.node_id: cluster.fsync_counters(manager) for manager in response.managers}
         self._journal_writes.record(counters, now=self._sources.clock.monotonic())
-        return [*cluster.manager_alerts(snapshot, status), *cluster.fsync_alerts(snapshot, self._journal_writes)]
+        followers = [manager for manager in response.managers if manager.node_id != self._sources.node_id]
+        return [
+            *cluster.manager_alerts(snapshot, status),
+            *cluster.fsync_alerts(snapshot, self._journal_writes),
+            *follower_failure_alerts(snapshot, followers),
+        ]
 
     async def _ca_findings(self) -> _FindingList:
         stored = self._sources.store.view.cluster

@@ -17,7 +17,9 @@ from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.core.leader.failures import failure_cause
 from pyswarm.manager.features.alerts import delivery
+from pyswarm.manager.features.alerts.delivery import DeliveryResult
 from pyswarm.manager.features.alerts.firing import FiringAlert
 from pyswarm.manager.features.alerts.incidents import destination_key, incident_of
 from pyswarm.manager.features.alerts.messages import compose
@@ -109,7 +111,11 @@ class LeaderlessNotifier:
 
     async def _send(self, snapshot: Snapshot, destination: Destination, notice: Notice) -> None:
         key = destination_key(destination)
-        result = await self._deliver(destination, compose(snapshot, [notice]))
+        try:
+            result = await self._deliver(destination, compose(snapshot, [notice]))
+        except Exception as error:
+            log.exception("failed to send a notification", destination=destination.id)
+            result = DeliveryResult(failure_cause(error))
         outage = self._outage
         assert outage is not None
         if result.error:

@@ -12,16 +12,11 @@ from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.model.alerts import Alert
 
 
-async def drive_notifications(sources: AlertSources, writer: Writer, entropy: Entropy, _failures: LoopFailures) -> None:
+async def drive_notifications(sources: AlertSources, writer: Writer, entropy: Entropy, failures: LoopFailures) -> None:
     """Run on the leader, until cancelled."""
     store = sources.store
-
-    def report_failure(alert: Alert | None) -> None:
-        sources.loop_failure = alert
-
     while True:
         if not store.view.count("incident"):  # an earlier leader may have left some to remove
             await _until_destination_exists(store)
@@ -32,12 +27,9 @@ async def drive_notifications(sources: AlertSources, writer: Writer, entropy: En
             entropy=entropy,
             detect=lambda previous: detect_problems(sources, previous),
             read_barrier=sources.read_barrier,
-            report_failure=report_failure,
+            failures=failures,
         )
-        try:
-            await notifier.run()
-        finally:
-            report_failure(None)
+        await notifier.run()
 
 
 async def report_lost_leader(store: Store, consensus: Consensus, clock: Clock, directory: Path) -> None:

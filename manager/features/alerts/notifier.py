@@ -14,7 +14,8 @@ from pyswarm.common.backoff import Backoff
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
-from pyswarm.common.retry import retry
+from pyswarm.manager.core.leader.failures import LoopFailures, failure_cause
+from pyswarm.manager.core.leader.runner import retry_transient
 from pyswarm.manager.features.alerts import delivery
 from pyswarm.manager.features.alerts.delivery import DeliveryResult, Message
 from pyswarm.manager.features.alerts.destinations import record_delivery
@@ -28,12 +29,10 @@ from pyswarm.manager.features.alerts.incidents import (
 )
 from pyswarm.manager.features.alerts.messages import compose
 from pyswarm.manager.features.alerts.outbox import due_notices, record_notices
-from pyswarm.manager.features.alerts.predicates.findings import failure_cause, incomplete_detection
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.notifications import Destination, Incident
 
@@ -57,10 +56,7 @@ class _Attempts:
 
 
 class Notifier:
-    """Serves one term of leadership. `detect` gets the alerts of the stored incidents, and returns all problems.
-
-    `report_failure` gets an alert from the second failed evaluation in a row, and None after one that works.
-    """
+    """Serves one term of leadership. `detect` gets the alerts of the stored incidents, and returns all problems."""
 
     def __init__(
         self,
@@ -71,7 +67,7 @@ class Notifier:
         entropy: Entropy,
         detect: Callable[[Sequence[Alert]], Awaitable[Sequence[Alert]]],
         read_barrier: Callable[[], Awaitable[object]],
-        report_failure: Callable[[Alert | None], None],
+        failures: LoopFailures,
         deliver: Deliver = delivery.deliver,
     ) -> None:
         self._store = store
@@ -80,9 +76,8 @@ class Notifier:
         self._entropy = entropy
         self._detect = detect
         self._read_barrier = read_barrier
-        self._report_failure = report_failure
+        self._failures = failures
         self._deliver = deliver
-        self._failing_since: float | None = None
         self._tracker: Tracker | None = None
         self._attempts: dict[str, _Attempts] = {}
         self._write_lock = asyncio.Lock()
@@ -92,30 +87,11 @@ class Notifier:
         async with asyncio.TaskGroup() as group:
             while self._store.view.count("destination"):
                 started_at = self._clock.monotonic()
-                try:
-                    current = await self._evaluate()
-                except (SwarmError, TimeoutError) as error:
-                    log.warning("failed to evaluate the alerts; retrying", reason=str(error) or "timed out")
-                    self._record_failure(error)
-                except Exception as error:
-                    # A bug must not stop every manager in turn.
-                    log.exception("failed to evaluate the alerts; retrying")
-                    self._record_failure(error)
-                else:
-                    self._failing_since = None
-                    self._report_failure(None)
-                    self._start_deliveries(group, current)
+                # A restart would cancel the deliveries in flight, and forget for how long problems have been pending.
+                with self._failures.isolate(step="evaluation"):
+                    self._start_deliveries(group, await retry_transient(self._evaluate, self._failures.feature))
                 await asyncio.sleep(max(1.0, started_at + EVALUATION_SECONDS - self._clock.monotonic()))
         await self._commit_until_stored(remove_incidents)
-
-    def _record_failure(self, error: Exception) -> None:
-        if self._failing_since is None:
-            self._failing_since = self._clock.now()
-        else:
-            cause = f"no message or heartbeat is sent, because the evaluation keeps failing: {failure_cause(error)}"
-            self._report_failure(
-                incomplete_detection("the state of the alerts", cause=cause, since=self._failing_since)
-            )
 
     async def _evaluate(self) -> Mapping[str, CurrentIncident]:
         incidents = list(self._store.view.all(Incident))
@@ -182,12 +158,7 @@ class Notifier:
 
     async def _commit_until_stored(self, decide: Callable[[Snapshot], Plan]) -> None:
         """Retry the write, because a message whose delivery is not stored would be sent again."""
-        await retry(
-            partial(self._commit, decide),
-            on=SwarmError,
-            delay=1.0,
-            report=lambda error: log.warning("failed to store the notifications' state; retrying", reason=str(error)),
-        )
+        await retry_transient(partial(self._commit, decide), self._failures.feature)
 
     async def _commit(self, decide: Callable[[Snapshot], Plan]) -> None:
         async with self._write_lock:

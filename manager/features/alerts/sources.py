@@ -8,7 +8,6 @@ from pyswarm.common.clock import Clock
 from pyswarm.manager.features.metrics.counters import ManagerCounters
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.v1 import ca_pb2, metrics_pb2, raft_pb2
 
 if TYPE_CHECKING:
@@ -19,6 +18,7 @@ if TYPE_CHECKING:
 
 @dataclass(kw_only=True)
 class AlertSources:
+    node_id: str
     store: Store
     clock: Clock
     pools: PoolReports
@@ -32,5 +32,3 @@ class AlertSources:
     query_port: "QueryPort"
     detector: "Detector | None" = None
     """Created by the first detection, and shared by the leader's loop and the API."""
-    loop_failure: Alert | None = None
-    """Set while the leader's notification loop keeps failing. It cannot be sent, so only the API shows it."""

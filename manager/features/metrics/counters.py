@@ -57,6 +57,7 @@ class ManagerCounters:
             memory_bytes=stat.field(_RSS_PAGES_FIELD) * os.sysconf("SC_PAGE_SIZE") if stat is not None else None,
             relay_bytes=relay_bytes,
             requests={STATUS_CODES[status].name: count for status, count in self.requests.items()},
+            failures=Counter(failure.feature for failure in self.failure_log.current(self._store.view)),
             commit=_histogram_message(timings.commit),
             fsync=_histogram_message(timings.fsync),
             loop_lag=_histogram_message(timings.loop_lag),

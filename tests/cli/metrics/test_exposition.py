@@ -24,7 +24,7 @@ SERVICE = {"name": "shop_web", "stack": "shop"}
 
 def full_readings(**changes: object) -> Readings:
     histogram = {"bounds_seconds": [0.1, 1.0], "counts": [1, 2, 3], "sum_seconds": 40.0}
-    manager = {"node_id": "n1", "memory_bytes": 1, "requests": {"OK": 1}}
+    manager = {"node_id": "n1", "memory_bytes": 1, "requests": {"OK": 1}, "failures": {"routes": 1}}
     manager |= dict.fromkeys(("commit", "fsync", "loop_lag"), histogram)
     member = {"member": {"node_id": "n1"}, "lag": 0, "report": {"role": raft_pb2.LEADER, "has_quorum": True}}
     usage = {"cpu_cores": 0.5, "memory_bytes": 10, "network": {}}

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import CLUSTER, Subject, new_alert
 from pyswarm.manager.features.usage.summary import Steps
-from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.alerts import Alert, alert_key
 
 PROXY_DOWN_KEY: Final = alert_key("PyswarmProxyDown", CLUSTER.id)
@@ -32,15 +31,6 @@ def node_down_key(node_id: str) -> str:
 def incomplete_detection(source: str, *, cause: str, since: float = 0.0) -> Alert:
     subject = Subject("cluster", source, source)
     return new_alert("PyswarmDetectionIncomplete", subject, cause=cause, since=since, source=source)
-
-
-def failure_cause(error: Exception) -> str:
-    """Omit the text of an unexpected exception, which may contain a secret."""
-    if isinstance(error, SwarmError):
-        return error.message
-    if isinstance(error, TimeoutError):
-        return "timed out"
-    return f"internal error ({type(error).__name__}); the leader's log has the traceback"
 
 
 def merge_findings(

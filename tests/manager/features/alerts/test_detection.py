@@ -10,9 +10,9 @@ from lib.shapes.parts import nodes_for, replicas, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert
-from pyswarm.manager.api.access.rights import UNRESTRICTED
+from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
+from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.features.alerts.counter_window import CounterWindow
-from pyswarm.manager.features.alerts.predicates.findings import incomplete_detection
 from pyswarm.manager.features.alerts.predicates.routes import PROXIES_PER_GROUP
 from pyswarm.manager.features.alerts.predicates.services import service_alerts
 from pyswarm.manager.features.alerts.servicer import AlertsServicer
@@ -20,14 +20,15 @@ from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.usage.summary import TASKS_PER_STEP
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.conditions import DISK_READ_ONLY, NodeCondition
-from pyswarm.proto.model.objects import JobStatus, TaskStatus, UpdateStatus
+from pyswarm.proto.model.objects import STACK_LABEL, JobStatus, TaskStatus, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase, Reboots, RebootState, RebootStep
 from pyswarm.proto.model.spec import ContainerSpec, CronSchedule, ReplicatedJob
 from pyswarm.proto.model.states import JobState, NodeState, TaskState, UpdateState
+from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import BackupPolicy, BackupStatus, BackupTarget, ClusterVolume, ManagedVolume
 from pyswarm.proto.v1 import metrics_pb2
-from pyswarm.proto.v1.alerts_pb2 import ListAlertsRequest
+from pyswarm.proto.v1.alerts_pb2 import AlertStatus, ListAlertsRequest
 
 
 @pytest.fixture
@@ -295,8 +296,52 @@ async def test_a_bug_in_one_source_is_reported_and_spares_the_others(
     assert "s3cret" not in str(alerts)
 
 
-async def test_a_failing_notification_loop_is_listed(world: AlertWorld, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("pyswarm.manager.features.alerts.servicer.caller_rights", lambda: UNRESTRICTED)
-    world.sources.loop_failure = incomplete_detection("the state of the alerts", cause="timed out", since=START)
-    response = await AlertsServicer(world.sources).ListAlerts(ListAlertsRequest(), None)
-    assert [alert.rule for alert in response.alerts] == ["PyswarmDetectionIncomplete"]
+async def listed(
+    world: AlertWorld, monkeypatch: pytest.MonkeyPatch, rights: Rights = UNRESTRICTED
+) -> list[AlertStatus]:
+    monkeypatch.setattr("pyswarm.manager.features.alerts.servicer.caller_rights", lambda: rights)
+    return list((await AlertsServicer(world.sources).ListAlerts(ListAlertsRequest(), None)).alerts)
+
+
+async def test_a_failing_notification_loop_is_listed_although_detection_fails(
+    world: AlertWorld, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("pyswarm.manager.features.alerts.detection.merge_findings", None)
+    world.fail("alerts")
+    assert {(alert.rule, alert.subject_name) for alert in await listed(world, monkeypatch)} == {
+        ("PyswarmFeatureFailing", "alerts"),
+        ("PyswarmDetectionIncomplete", "the state of the alerts"),
+    }
+
+
+async def test_a_failure_fires_only_while_it_recurs(world: AlertWorld):
+    world.fail("routes")
+    assert await world.run(300) == set()
+    for _ in range(5):
+        world.fail("routes")
+        await world.run(30)
+    (alert,) = world.incidents
+    assert alert.headline == "The feature routes keeps failing on manager m1."
+    assert "KeyError" in alert.cause
+    assert "s3cret" not in str(alert)
+    assert "manager.log" in alert.remedy
+    await world.run(90)
+    assert world.firing == set()
+
+
+async def test_a_scoped_user_sees_only_the_failures_of_the_own_stack(
+    world: AlertWorld, monkeypatch: pytest.MonkeyPatch
+):
+    for stack in ("shop", "blog"):
+        service = a_service(f"{stack}_web", replicas=0)
+        world.put(replace(service, spec=replace(service.spec, labels={STACK_LABEL: stack})))
+        world.put(ManagedVolume(f"{stack}-volume", name=f"{stack}_data", node_id="w1"))
+        world.fail("orchestrator", "service", service.id)
+        world.fail("volumes", "volume", f"{stack}-volume")
+    world.fail("reboots")
+    assert len(await listed(world, monkeypatch)) == 5
+    visible = await listed(world, monkeypatch, Rights(UserRole.VIEWER, Scope(("shop",))))
+    assert sorted(alert.subject_name for alert in visible) == ["shop_data", "shop_web"]
+    world.remove("shop_web")
+    world.clock.advance(15)
+    assert "shop_web" not in [alert.subject_name for alert in await listed(world, monkeypatch)]

@@ -323,14 +323,12 @@ async def test_every_incident_is_reported_whatever_happens_to_leaders_and_receiv
 async def test_an_evaluation_that_keeps_failing_is_reported_until_it_works() -> None:
     async with notifier_cluster() as cluster:
         cluster.detection_error = KeyError("bug")
-        await elapse(10)
-        assert cluster.loop_failure is None
-        await elapse(30)
-        assert cluster.loop_failure is not None
-        assert "KeyError" in cluster.loop_failure.cause
+        await elapse(40)
+        (failure,) = cluster.failures.recent()
+        assert "KeyError" in failure.cause
         cluster.detection_error = None
         await elapse(15)
-        assert cluster.loop_failure is None
+        assert not cluster.failures.recent()
 
 
 @on_a_virtual_clock
