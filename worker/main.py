@@ -12,7 +12,6 @@ import asyncio
 import gc
 import signal
 import sys
-from typing import TYPE_CHECKING
 
 import uvloop
 
@@ -30,11 +29,9 @@ from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.member import NativeMember, create_member
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.standalone.subsystem import StandaloneSubsystem
-
-if TYPE_CHECKING:
-    from pyswarm.worker.member import NativeMember
 
 log = logging.get_logger(__name__)
 
@@ -117,9 +114,6 @@ class WorkerDaemon:
         self, node: NodeRecord | None, standalone: StandaloneSubsystem, tasks: asyncio.TaskGroup
     ) -> None:
         if node is not None and self._member is None:
-            # Imported lazily to save memory on a node that is in no cluster.
-            from pyswarm.worker.member import create_member
-
             member = await create_member(self._paths, node, self._settings, self._runtime, standalone.networks)
             gc.freeze()
             self._member = (member, tasks.create_task(member.run(), name="member"))

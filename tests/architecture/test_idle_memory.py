@@ -22,20 +22,17 @@ _NOT_FOR_THE_RUNTIME = {
     "pyswarm.agent_runtime.volume.servicer",
 }
 _NOT_FOR_THE_WORKER = {
-    "tempfile",
     "pyswarm.proto.v1.local_pb2_grpc",
-    "pyswarm.worker.agent.healthcheck.probes",
-    "pyswarm.worker.agent.tasks.container_config",
-    "pyswarm.worker.agent.tasks.resources",
-    "pyswarm.worker.dns.records",
-    "pyswarm.worker.network.datapath.rounds",
-    "pyswarm.worker.network.datapath.wireguard",
-    "pyswarm.worker.network.mesh.state",
-    "pyswarm.worker.network.overlay.namespace",
-    "pyswarm.worker.network.standalone.sandbox",
+    "pyswarm.worker.agent.node_storage",
+    "pyswarm.worker.agent.relay.builds",
+    "pyswarm.worker.floating.controller",
+    "pyswarm.worker.network.local_bridges",
     "pyswarm.worker.standalone.networks.catalogue",
     "pyswarm.worker.standalone.table",
+    "pyswarm.worker.volumes.job_actions",
+    "pyswarm.worker.volumes.replication",
 }
+"""Features that many nodes never use."""
 _OF_CERTIFICATES = {"cryptography", "pysyncobj"}
 _BEYOND_THE_STANDARD_LIBRARY = {"_ssl", "_hashlib", "msgspec", "google", "grpc", "uvloop", "aiohttp"}
 

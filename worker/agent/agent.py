@@ -6,8 +6,6 @@ therefore keep running whether or not a manager is reachable.
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
-from functools import cached_property
-from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from pyswarm.common.clock import Clock
@@ -29,17 +27,15 @@ from pyswarm.worker.agent.interfaces import (
     TaskVolumesPort,
 )
 from pyswarm.worker.agent.tasks.context import TaskContext
+from pyswarm.worker.agent.tasks.controller import TaskController
 from pyswarm.worker.agent.tasks.images import Images
 from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.agent.tasks.network_request import accepts_connections, network_request_of, published_ports
+from pyswarm.worker.agent.tasks.resources import TaskResources, resource_kinds
 from pyswarm.worker.agent.tasks.steps import is_alive
 from pyswarm.worker.agent.tasks.writer_guard import WriterGuard
 from pyswarm.worker.network.port import NetworkPort
 from pyswarm.worker.runtime.port import RuntimePort
-
-if TYPE_CHECKING:
-    from pyswarm.worker.agent.tasks.controller import TaskController
-    from pyswarm.worker.agent.tasks.factory import TaskFactory
 
 log = get_logger(__name__)
 
@@ -87,6 +83,7 @@ class Agent:
             affected_service=affected_service,
             has_volume=has_volume,
         )
+        self._resource_kinds = resource_kinds(self._context)
         self._stores: dict[str, DependencyStore] = {"payload": secrets, "logins": self.images.logins}
         """The stores of task dependencies, by kind."""
         if volumes is not None:
@@ -277,17 +274,6 @@ class Agent:
 
     # -- controllers
 
-    @cached_property
-    def _factory(self) -> "TaskFactory":
-        """Loaded with the first task, to save memory on a node that has none.
-
-        A failed import ends the worker on purpose. Only a new process can recover if an upgrade has replaced the files,
-        and it resumes the task from the journal.
-        """
-        from pyswarm.worker.agent.tasks.factory import TaskFactory
-
-        return TaskFactory(self._context)
-
     def _require_group(self) -> asyncio.TaskGroup:
         assert self._group is not None, "the agent is not running"
         return self._group
@@ -295,7 +281,7 @@ class Agent:
     def _start_controller(self, accepted: AcceptedTask) -> None:
         if not accepted.status.state.is_terminal:
             self._writers.assign(accepted)
-        controller = self._factory.controller(accepted)
+        controller = TaskController(accepted, self._context, self._resource_kinds)
         self._controllers[accepted.task.id] = controller
         if any(map(is_cluster_mount, mounts_of(controller.spec))):
             self._on_cluster_mount()
@@ -306,7 +292,7 @@ class Agent:
         self._announce_change(accepted.task.id)
         self._require_group().create_task(self._drive(controller), name=f"task-{accepted.task.id}")
 
-    async def _drive(self, controller: "TaskController") -> None:
+    async def _drive(self, controller: TaskController) -> None:
         await controller.run()
         self._writers.task_ended(controller.task_id)
         del self._controllers[controller.task_id]
@@ -368,7 +354,7 @@ class Agent:
         log.warning("removing a container that no task owns", container=", ".join(container_ids))
         companion_ids = [id for id in container_ids if id != task_id]
         try:
-            await self._factory.leftover_resources(task_id, companion_ids).release()
+            await TaskResources(task_id, self._resource_kinds, may_exist=True, companion_ids=companion_ids).release()
         except SwarmError as error:
             log.error("failed to remove an orphaned container", container=task_id, reason=error.message)
         except OSError as error:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.node.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
+from pyswarm.common.node.device_files import offered_devices
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rules.agent_features import (
@@ -25,6 +26,7 @@ from pyswarm.common.rules.agent_features import (
     VOLUME_JOBS,
 )
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
+from pyswarm.common.specs.cdi import distinct_gpus
 from pyswarm.proto.model.confinement import GPU, Allowance
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
@@ -51,16 +53,9 @@ DEFAULT_DECLARATION = DeclaredNode()
 def declared_node_of(settings: NodeSettings, root: Path | None = None) -> DeclaredNode:
     """Return what the settings declare about the node. If they list no GPU, use the GPUs detected under `root`."""
     generic, policy = settings.node_generic_resources, node_policy_in(settings)
-    if root is not None and all(resource.kind != GPU for resource in generic) and _may_have_gpus(root):
-        from pyswarm.common.node.device_files import offered_devices
-        from pyswarm.common.specs.cdi import distinct_gpus
-
+    if root is not None and all(resource.kind != GPU for resource in generic):
         generic += tuple(GenericResource(GPU, name=name) for name in sorted(distinct_gpus(offered_devices(root))))
     return DeclaredNode(dict(settings.labels), generic, policy, settings)
-
-
-def _may_have_gpus(root: Path) -> bool:
-    return any((root / path).exists() for path in ("etc/cdi", "var/run/cdi", "dev/nvidiactl"))
 
 
 def describe_node(

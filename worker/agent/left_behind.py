@@ -16,6 +16,7 @@ from pyswarm.common.rpc.expired import bootstrap_address
 from pyswarm.common.rpc.tls import Certificates
 from pyswarm.common.rpc.tls_reasons import OTHER_CLUSTER
 from pyswarm.proto.errors import SwarmError
+from pyswarm.worker.agent.enroll import download_bundle, presented_certificate, split_address
 
 log = get_logger(__name__)
 
@@ -57,9 +58,6 @@ def is_left_behind(local: Certificates, *, manager_certificate: bytes, manager_b
 
 async def _check_manager(api_address: str, local: Certificates) -> bool | None:
     """Return `is_left_behind` for one manager, or None if no manager answers at the address."""
-    # Imported late: a healthy node never needs it.
-    from pyswarm.worker.agent.enroll import download_bundle, presented_certificate, split_address
-
     address = bootstrap_address(api_address)
     try:
         presented = await asyncio.to_thread(presented_certificate, *split_address(address), address)

@@ -3,8 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node_config.schema import NodeSettings
@@ -13,12 +12,12 @@ from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
 from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.proto.v1.layers_pb2_grpc import ClusterImagesStub, add_LayersServicer_to_server
 from pyswarm.worker.image_peers.assigned_images import AssignedImages
+from pyswarm.worker.image_peers.fetcher import Fetcher
 from pyswarm.worker.image_peers.pull_status import PullStatus
+from pyswarm.worker.image_peers.servicer import LayersServicer
 from pyswarm.worker.peer_listener import PeerListener
-
-if TYPE_CHECKING:
-    from pyswarm.worker.image_peers.fetcher import Fetcher
 
 log = get_logger(__name__)
 
@@ -37,14 +36,9 @@ class ImageDistribution:
         self._upload_mbit = settings.images_upload_mbit
         self._runtime = runtime
         self._listener = listener
+        self._fetcher = Fetcher(runtime, paths.certificates)
         if self.port:
             listener.register(self._add_servicer)
-
-    @cached_property
-    def _fetcher(self) -> "Fetcher":
-        from pyswarm.worker.image_peers.fetcher import Fetcher
-
-        return Fetcher(self._runtime, self._paths.certificates)
 
     async def ensure_image(self, reference: str, pull: Callable[[], Awaitable[object]], status: PullStatus) -> str:
         """Get an image onto this node, from peers or by `pull`. Return any warnings for the user about the transfer.
@@ -115,9 +109,6 @@ class ImageDistribution:
         return True
 
     def _add_servicer(self, server: Any) -> None:
-        from pyswarm.proto.v1.layers_pb2_grpc import add_LayersServicer_to_server
-        from pyswarm.worker.image_peers.servicer import LayersServicer
-
         servicer = LayersServicer(
             self._runtime,
             self._paths.certificates,
@@ -132,8 +123,6 @@ async def hold_image(
     assignment: pb.AssignedImage, *, ensure_image: Callable[[str], Awaitable[object]], pool: ManagerPool
 ) -> None:
     """Keep an image on this node until cancelled, and correct the managers' record of whether it is here."""
-    from pyswarm.proto.v1.layers_pb2_grpc import ClusterImagesStub
-
     while True:
         try:
             await ensure_image(assignment.reference)

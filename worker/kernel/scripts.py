@@ -34,11 +34,6 @@ def removal(*tables: Table) -> str:
     return "".join(f"add table {table}\ndelete table {table}\n" for table in tables)
 
 
-def any_exists(tables: Iterable[Table], existing: Container[Table]) -> bool:
-    """Whether one of the tables exists, or a shadow table that an interrupted replacement left."""
-    return any(table in existing or table.shadow in existing for table in tables)
-
-
 def removal_with_shadows(tables: Iterable[Table], existing: Container[Table]) -> str:
     """Return a script that removes tables, and any shadow tables that an interrupted replacement left.
 

@@ -8,12 +8,9 @@ import asyncio
 import socket
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pyswarm.common.node_config.schema import NodeSettings
-from pyswarm.common.stored_paths import list_matching
 from pyswarm.common.values.resolv_conf import DnsDefaults
-from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.network_views import NetworkSettings
@@ -24,6 +21,8 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import dumps, namespaces
 from pyswarm.worker.kernel.socket_tables import has_connection, has_listener, listeners_of, read_listeners
 from pyswarm.worker.network.datapath.guard import Guard
+from pyswarm.worker.network.datapath.prober import DataPathProber
+from pyswarm.worker.network.dns.controller import DnsController
 from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
 from pyswarm.worker.network.model.container_links import (
     PROXY_LINK,
@@ -39,17 +38,14 @@ from pyswarm.worker.network.model.views import Views
 from pyswarm.worker.network.node.connected import ManualConnections
 from pyswarm.worker.network.node.host_network import AttachOptions, NodeNetwork, Ports
 from pyswarm.worker.network.node.hostname_ports import redirect_ports_to
-from pyswarm.worker.network.node.on_demand import OnDemandDns, OnDemandOverlay, OnDemandProber
 from pyswarm.worker.network.node.port_map import exempt_from_port_maps, map_ports
+from pyswarm.worker.network.node.sandboxes import StandaloneSandboxes
 from pyswarm.worker.network.node.view_file import ViewFile
 from pyswarm.worker.network.node.view_sync import ViewSync
 from pyswarm.worker.network.overlay.layout import with_ipv6
+from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
 from pyswarm.worker.network.repair.health import network_conditions
-
-if TYPE_CHECKING:
-    from pyswarm.worker.network.node.sandboxes import StandaloneSandboxes
-    from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 
 class Networks:
@@ -71,23 +67,20 @@ class Networks:
         is_usable: asyncio.Event | None = None,
     ) -> None:
         self._paths = paths
-        self._host = NodeNetwork.of_node(paths, settings, data_path, has_tasks=is_in_cluster)
-        self._overlay = OnDemandOverlay(paths, data_path)
-        self._dns = OnDemandDns(paths, DnsDefaults(settings.dns, settings.dns_search))
+        self.host = NodeNetwork.of_node(paths, settings, data_path, has_tasks=is_in_cluster)
+        self._overlay = Overlay(paths, data_path)
+        self._dns = DnsController(paths, DnsDefaults(settings.dns, settings.dns_search))
         self._guard = Guard(data_path)
-        self._prober = OnDemandProber(
-            paths, data_path, on_reached=self._host.set_reached, on_unreachable=self._set_unreachable
+        self._prober = DataPathProber(
+            paths, data_path, on_reached=self.host.set_reached, on_unreachable=self._set_unreachable
         )
         self._file = ViewFile(paths.network_views_file)
         self._requests: dict[str, NetworkRequest] = {}
-        self._connected = ManualConnections(self._host, self._overlay, self._dns, self._requests)
+        self._connected = ManualConnections(self.host, self._overlay, self._dns, self._requests)
         # The guard must know a peer before its packets are accepted, and DNS must not return an unreachable address.
-        followers = (self._guard, self._overlay, self._host, self._dns, self._connected, self._prober)
+        followers = (self._guard, self._overlay, self.host, self._dns, self._connected, self._prober)
         self._view_sync = ViewSync(self._file if is_in_cluster else None, followers)
-        self._standalone: StandaloneSandboxes | None = None
-        self._has_standalone = asyncio.Event()
-        if any(list_matching(paths.own_networks, "*.json")):
-            self._load_standalone()
+        self.standalone = StandaloneSandboxes(paths, self.host, self._overlay, self._dns, self._view_sync)
         self.is_usable = is_usable or asyncio.Event()
         """For standalone containers: set from `start` until `remove_everything`."""
         self.standalone_lock = asyncio.Lock()
@@ -98,24 +91,21 @@ class Networks:
         self._requests.update({request.id: request for request in expected})
         for request in expected:
             if request.is_proxy:
-                self._host.update_proxy_options(request.id)
-        standalone = self._standalone
-        sandboxes = standalone.with_namespace().values() if standalone is not None else ()
-        await self._host.start({request.id: ports for request, ports in expected.items()}, sandboxes)
-        await self._host.set_reached(frozenset())
-        await self._view_sync.start(standalone.local_networks() if standalone is not None else None)
-        if standalone is not None or any(map(is_standalone_id, await self._overlay.attached_networks())):
-            await self.standalone.repair()
+                self.host.update_proxy_options(request.id)
+        sandboxes = self.standalone.with_namespace().values()
+        await self.host.start({request.id: ports for request, ports in expected.items()}, sandboxes)
+        await self.host.set_reached(frozenset())
+        await self._view_sync.start(self.standalone.local_networks())
+        await self.standalone.repair()
         self.is_usable.set()
 
     async def run(self) -> None:
         """Apply the managers' updates, and repair what other programs change, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._view_sync.run(), name="follow-views")
-            group.create_task(repair_on_table_deletion(self._host.resync, self._guard.resync), name="monitor-ruleset")
-            for part in (self._guard, self._overlay, self._host, self._dns, self._prober):
+            group.create_task(repair_on_table_deletion(self.host.resync, self._guard.resync), name="monitor-ruleset")
+            for part in (self._guard, self._overlay, self.host, self._dns, self._prober):
                 group.create_task(part.run(), name=f"run-{type(part).__name__}")
-            await self._has_standalone.wait()
             await self.standalone.proxy.run()
 
     # -- updates from the managers, and reports to them
@@ -152,30 +142,19 @@ class Networks:
         return sorted(self._connected.standalone_endpoints)
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
-        shadowed = self._standalone.problems() if self._standalone is not None else ()
-        probed = self._prober.loaded.problems() if self._prober.loaded is not None else ()
-        return (*self._view_sync.problems(), *self._host.problems(), *shadowed, *probed)
+        parts = (self._view_sync, self.host, self.standalone, self._prober)
+        return tuple(problem for part in parts for problem in part.problems())
 
     def conditions(self) -> tuple[NodeCondition, ...]:
         """Return NetworkUnavailable while a part of the network cannot be set up or restored, or no peer answers.
 
         Does no I/O. A single failed attempt is enough, so the caller debounces the result.
         """
-        parts = (self._guard, self._overlay.loaded, self._host, self._dns.loaded)
-        repairs = (failure for part in parts if part is not None for failure in part.failures.current())
-        isolation = self._prober.loaded.isolation() if self._prober.loaded is not None else ()
-        return network_conditions([*self._view_sync.failures(), *repairs, *isolation])
+        parts = (self._guard, self._overlay, self.host, self._dns)
+        repairs = (failure for part in parts for failure in part.failures.current())
+        return network_conditions([*self._view_sync.failures(), *repairs, *self._prober.isolation()])
 
     # -- containers
-
-    @property
-    def host(self) -> NodeNetwork:
-        return self._host
-
-    @property
-    def standalone(self) -> "StandaloneSandboxes":
-        """Loaded on first use, unless the previous worker left sandboxes."""
-        return self._standalone or self._load_standalone()
 
     @property
     def requests(self) -> Mapping[str, NetworkRequest]:
@@ -188,7 +167,7 @@ class Networks:
         return addresses | self._connected.of(task_id)
 
     def default_address(self, task_id: str) -> str:
-        on_bridge = self._host.bridge_address_of(task_id)
+        on_bridge = self.host.bridge_address_of(task_id)
         return on_bridge[0] if on_bridge else ""
 
     def mesh_ports(self) -> set[tuple[str, int]]:
@@ -219,11 +198,11 @@ class Networks:
         options = AttachOptions(
             link=gateway_link(request, networks),
             blocks_icc=bool(networks) or request.is_proxy,
-            has_ipv6=self._host.publishes_ipv6 if request.is_proxy else any(network.subnet6 for network in networks),
+            has_ipv6=self.host.publishes_ipv6 if request.is_proxy else any(network.subnet6 for network in networks),
             is_proxy=request.is_proxy,
             allows_egress=not is_internal_only(networks),
         )
-        attached = await self._host.attach(request.id, options)
+        attached = await self.host.attach(request.id, options)
         if not request.addresses:
             return JoinedNetwork(str(attached.namespace), attached.address, attached.gateway)
         for number, endpoint in enumerate(request.addresses):
@@ -236,7 +215,7 @@ class Networks:
                     link=link_name(number),
                     addresses=with_ipv6(endpoint.address, networks[number]),
                 )
-            await self._overlay.load().attach(
+            await self._overlay.attach(
                 request.id,
                 attached.namespace,
                 network_id=endpoint.network_id,
@@ -252,7 +231,7 @@ class Networks:
                 link=options.link,
                 link_address=attached.address,
             )
-        await self._dns.load().register_client(
+        await self._dns.register_client(
             request.id,
             attached.namespace,
             address=first_address,
@@ -266,7 +245,7 @@ class Networks:
     ) -> None:
         self._settings_of(endpoint)  # raises until the network is usable
         namespace = Path(joined.namespace)
-        await self._overlay.load().attach(
+        await self._overlay.attach(
             request.id, namespace, network_id=endpoint.network_id, address=endpoint.address, link=PROXY_LINK
         )
         if not request.is_proxy:
@@ -279,21 +258,21 @@ class Networks:
         self._requests.pop(container_id, None)
         await self._dns.unregister_client(container_id)
         await self._overlay.detach(container_id)
-        await self._host.detach(container_id)
+        await self.host.detach(container_id)
 
     async def check(self, ports: Ports) -> None:
         """Raise the error that `publish` would if a host process or a container uses one of the ports."""
         self._check_not_allocated(ports)
-        await self._host.check(ports)
+        await self.host.check(ports)
 
     async def publish(self, container_id: str, ports: Ports) -> None:
         """Open a running container's ports. Raises AlreadyExists when another process of the machine uses one."""
         if ports:
             self._check_not_allocated(ports)
-            await self._host.publish(container_id, ports)
+            await self.host.publish(container_id, ports)
 
     async def unpublish(self, container_id: str) -> None:
-        await self._host.unpublish(container_id)
+        await self.host.unpublish(container_id)
 
     async def probe_socket(self, request: NetworkRequest) -> tuple[str, socket.socket]:
         """Return the address for a container's health probes, and a TCP socket that reaches it.
@@ -303,8 +282,8 @@ class Networks:
         if request.built_in == HOST:
             return LOOPBACK, socket.socket()
         if not request.addresses and gateway_link(request, ()):
-            return self._host.address_of(request.id), socket.socket()
-        sock = await asyncio.to_thread(namespaces.within, self._host.namespace_of(request.id), socket.socket)
+            return self.host.address_of(request.id), socket.socket()
+        sock = await asyncio.to_thread(namespaces.within, self.host.namespace_of(request.id), socket.socket)
         if request.addresses and request.addresses[0].port_map:
             exempt_from_port_maps(sock)
         return request.addresses[0].address if request.addresses else LOOPBACK, sock
@@ -313,7 +292,7 @@ class Networks:
         return has_listener(pid, ports)
 
     async def listeners(self, task_id: str, /, *, pid: int) -> Listeners | None:
-        namespace = self._host.namespace_of(task_id)
+        namespace = self.host.namespace_of(task_id)
         try:
             return listeners_of(await asyncio.to_thread(namespaces.visit, namespace, dumps.listening_tcp_sockets))
         except OSError:  # a kernel without tcp_diag, or the task has just ended
@@ -330,10 +309,10 @@ class Networks:
         Standalone containers keep everything except the cluster's networks.
         """
         async with self.standalone_lock:
-            if self._sandboxes and not self.is_usable.is_set():
+            if self.standalone.by_id and not self.is_usable.is_set():
                 await self.start({})
             self.is_usable.clear()
-            await (self._remove_cluster() if self._sandboxes else self._remove_all())
+            await (self._remove_cluster() if self.standalone.by_id else self._remove_all())
 
     async def _remove_cluster(self) -> None:
         await self.standalone.leave_cluster()
@@ -342,44 +321,32 @@ class Networks:
         await self._view_sync.forget_cluster()
         await self._prober.remove_everything()
         self._file.remove()
-        await self._host.remove_tasks()
+        await self.host.remove_tasks()
 
     async def _remove_all(self) -> None:
         for part in (self._prober, self._dns, self._overlay):
             await part.remove_everything()
         # Remove the mesh's tunnel before its guard.
-        await self._host.converge(Views())
+        await self.host.converge(Views())
         await self._guard.remove_everything()
         self._file.remove()
         # Remove this last: pyswarmd checks its file to see whether anything is left.
-        await self._host.remove_everything()
+        await self.host.remove_everything()
 
     async def close(self) -> None:
         """Close the kernel sockets; the configuration stays."""
-        if self._standalone is not None:
-            await self._standalone.proxy.close()
-        for part in (self._prober, self._dns, self._overlay, self._guard, self._host):
+        await self.standalone.proxy.close()
+        for part in (self._prober, self._dns, self._overlay, self._guard, self.host):
             await part.close()
-
-    @property
-    def _sandboxes(self) -> Mapping[str, "Sandbox"]:
-        return self._standalone.by_id if self._standalone is not None else {}
-
-    def _load_standalone(self) -> "StandaloneSandboxes":
-        from pyswarm.worker.network.node.sandboxes import StandaloneSandboxes
-
-        self._standalone = StandaloneSandboxes(self._paths, self._host, self._overlay, self._dns, self._view_sync)
-        self._has_standalone.set()
-        return self._standalone
 
     async def _set_unreachable(self, unreachable: frozenset[PeerPath]) -> None:
         in_mesh = frozenset(path for path in unreachable if path.tunnel is Tunnel.MESH)
         self._view_sync.set_unreachable(unreachable - in_mesh)
-        await self._host.set_unreachable(frozenset(path.number for path in in_mesh))
+        await self.host.set_unreachable(frozenset(path.number for path in in_mesh))
 
     def _check_not_allocated(self, ports: Ports) -> None:
         requested = {(split_bound_protocol(protocol)[0], number) for protocol, number, _ in ports}
-        for sandbox in self._sandboxes.values() if requested else ():
+        for sandbox in self.standalone.by_id.values() if requested else ():
             for port in sandbox.ports:
                 if (port.protocol, port.host_port) in requested:
                     raise AlreadyExists(

@@ -33,6 +33,7 @@ from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
 from pyswarm.worker.standalone.runtime_watch import observed_state_of, refresh
 from pyswarm.worker.standalone.shared_containers import resolve_shared, shares_anything
 from pyswarm.worker.standalone.table import Entry, Table, not_found
+from pyswarm.worker.standalone.validation import validate
 
 CONDITIONS = ("not-running", "next-exit", "removed")
 
@@ -56,7 +57,7 @@ class Containers:
 
     async def create(self, requested: StandaloneSpec) -> Entry:
         name = requested.name and normalize_name(requested.name)
-        _validate(requested)
+        validate(requested)
         await _check_sources(requested)
         spec, owner_hostname = await self._networks.check(requested), ""
         if shares_anything(spec):
@@ -230,7 +231,7 @@ class Containers:
                     "Restart policy cannot be updated because AutoRemove is enabled for the container",
                     remedy="Recreate it without --rm.",
                 )
-            _validate(spec)
+            validate(spec)
             request = pb.UpdateContainerRequest(
                 id=entry.id,
                 nano_cpus=limits.nano_cpus or None,
@@ -306,13 +307,6 @@ def _waiter(waiters: set[asyncio.Future[int]]) -> Iterator[asyncio.Future[int]]:
         yield future
     finally:
         waiters.discard(future)
-
-
-def _validate(spec: StandaloneSpec) -> None:
-    # Imported lazily, which saves half a MiB on a node that runs only tasks.
-    from pyswarm.worker.standalone.validation import validate
-
-    validate(spec)
 
 
 async def _check_sources(spec: StandaloneSpec) -> None:

@@ -2,7 +2,6 @@
 
 import socket
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -12,11 +11,9 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.standalone import StandaloneSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 from pyswarm.worker.standalone import config
-
-if TYPE_CHECKING:
-    from pyswarm.worker.network.networks import Networks
 
 
 def shares_anything(spec: StandaloneSpec) -> bool:
@@ -45,7 +42,7 @@ def resolve_shared(spec: StandaloneSpec, containers: Sequence[pb.Container]) -> 
     return spec, owner.hostname
 
 
-def joinable_sandboxes(network: "Networks") -> list[Sandbox]:
+def joinable_sandboxes(network: Networks) -> list[Sandbox]:
     """Return the containers whose network namespace `--network container:` can join."""
     sandboxes = list(network.standalone.by_id.values())
     for task_id, request in network.requests.items():

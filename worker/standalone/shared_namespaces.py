@@ -17,6 +17,8 @@ from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.confinement import OF_CONTAINER
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.kernel import namespaces, rtnetlink
+from pyswarm.worker.kernel.nft import run_once
 from pyswarm.worker.standalone.networks.provider import NetworkProvider
 
 log = get_logger(__name__)
@@ -47,8 +49,6 @@ class SharedNamespaces:
         if owner_id not in self._retained:
             yield
             return
-        from pyswarm.worker.kernel import namespaces
-
         async with self._provider.locked() as network:
             pinned = network.host.namespace_of(owner_id)
             if self._is_shared(owner_id):
@@ -63,8 +63,6 @@ class SharedNamespaces:
     def release_unused(self) -> None:
         """Unpin the namespaces that no running container shares. Call after a container has left its networks."""
         for owner_id in [id for id in self._retained if self._provider.knows_all_sandboxes and not self._is_shared(id)]:
-            from pyswarm.worker.kernel import namespaces
-
             namespaces.remove(self._directory / owner_id)
             self._retained.remove(owner_id)
 
@@ -77,9 +75,6 @@ class SharedNamespaces:
 
 def _pin_copy(source: Path, target: Path) -> bool:
     """Pin the namespace at `source` at `target` too. Return False if there is none, as for the host's network."""
-    # Imported lazily here and elsewhere: a node without containers does not load the network's modules.
-    from pyswarm.worker.kernel import namespaces
-
     if not namespaces.is_pinned(source):
         return False
     with closing(namespaces.NamespaceHandle(source)) as namespace:
@@ -89,8 +84,6 @@ def _pin_copy(source: Path, target: Path) -> bool:
 
 
 def _reuse(retained: Path, pinned: Path) -> None:
-    from pyswarm.worker.kernel import namespaces
-
     if namespaces.is_pinned(retained):
         namespaces.within(retained, _clear_previous_run)
         _pin_copy(retained, pinned)
@@ -102,9 +95,6 @@ def _clear_previous_run() -> None:
     The container's own firewall rules stay: a VPN's rules keep the other containers from bypassing its tunnel until
     the tunnel is up again.
     """
-    from pyswarm.worker.kernel import rtnetlink
-    from pyswarm.worker.kernel.nft import run_once
-
     # Fallback tunnel devices such as tunl0 and physical devices cannot be deleted.
     accepted = (*rtnetlink.NOT_FOUND, errno.EOPNOTSUPP)
     with rtnetlink.RtnetlinkSocket() as rtnl:

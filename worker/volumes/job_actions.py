@@ -1,4 +1,4 @@
-"""Do the work of one volume job: serve a move's destination, receive from its source, or call the runtime."""
+"""Do the work of one volume job: serve or receive a move, replicate a cluster volume, or call the runtime."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -7,12 +7,18 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.proto.errors import Unavailable, Unreachable
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.peer_listener import PeerListener
-from pyswarm.worker.volumes.latest_job import LatestJob
+from pyswarm.worker.volumes.jobs import LatestJob, is_pool_job
+from pyswarm.worker.volumes.peer_servicer import VolumePeerServicer
 from pyswarm.worker.volumes.receiver import VolumeReceiver
+from pyswarm.worker.volumes.replication.pipes import SnapshotPipes
+from pyswarm.worker.volumes.replication.puller import SnapshotPuller
+from pyswarm.worker.volumes.replication.reporter import SEND_SECONDS_MAX, PoolReporter
+from pyswarm.worker.volumes.replication.source import SnapshotSource
 
 log = get_logger(__name__)
 
@@ -26,26 +32,62 @@ JOB_SECONDS: Final = 365 * 86400.0
 
 
 class JobActions:
-    """`runtime` is a channel to this node's runtime. `served_jobs` is shared with `VolumePeerServicer`."""
+    """The arguments are those of `NodeVolumeJobs`."""
 
     def __init__(
-        self, runtime: Any, listener: PeerListener, certificates: Path, served_jobs: dict[str, pb.VolumeJob]
+        self,
+        *,
+        runtime: Any,
+        listener: PeerListener,
+        certificates: Path,
+        managers: ManagerPool,
+        run_directory: Path,
+        pull_image: Callable[[str], Awaitable[object]],
     ) -> None:
         self._runtime: pb_grpc.VolumeDataAsyncStub = pb_grpc.VolumeDataStub(runtime)
         self._listener = listener
         self._certificates = certificates
-        self._served_jobs = served_jobs
+        self._managers = managers
+        self._pull_image = pull_image
+        self._served_jobs: dict[str, pb.VolumeJob] = {}
+        pipes = SnapshotPipes(self._runtime, run_directory)
+        self.reporter = PoolReporter(
+            self._runtime, lambda report: self.reports().ReportPool(report, timeout=SEND_SECONDS_MAX)
+        )
+        self.source = SnapshotSource(self._runtime, pipes, listener)
+        self._puller = SnapshotPuller(
+            self._runtime, pipes, self.reporter, certificates=certificates, port=listener.port
+        )
+        self.servicer = VolumePeerServicer(runtime, self._served_jobs, self.source)
+
+    def reports(self) -> "pb_grpc.VolumeReportsAsyncStub":
+        return pb_grpc.VolumeReportsStub(self._managers.channel())
 
     async def perform(self, latest: LatestJob) -> pb.VolumeJobResult:
         """Raises SwarmError."""
         job = latest()
+        if is_pool_job(job):
+            match job.action:
+                case pb.VolumeJob.SERVE:
+                    await self.source.serve(latest)
+                case pb.VolumeJob.REPLICATE:
+                    await self._puller.replicate(latest)
+                case pb.VolumeJob.PRECOPY:
+                    return await self._puller.precopy(latest, self._pull_image)
+                case pb.VolumeJob.RECEIVE:
+                    return await self._puller.receive(latest)
+                case pb.VolumeJob.COMPARE:
+                    return await self._puller.compare(latest)
         if job.action == pb.VolumeJob.SERVE:
             await self._serve(job)
         if job.action == pb.VolumeJob.RECEIVE:
             receiver = VolumeReceiver(self._runtime, self._certificates, latest, port=self._listener.port)
             results = [await with_runtime_retries(partial(receiver.receive, volume)) for volume in job.volumes]
             return pb.VolumeJobResult(volumes=results)
-        return await with_runtime_retries(lambda: self._runtime.RunVolumeJob(latest(), timeout=JOB_SECONDS))
+        result = await with_runtime_retries(lambda: self._runtime.RunVolumeJob(latest(), timeout=JOB_SECONDS))
+        if job.action == pb.VolumeJob.DROP_REPLICA:
+            self.reporter.report_soon()
+        return result
 
     async def _serve(self, job: pb.VolumeJob) -> NoReturn:
         """Serve until cancelled."""

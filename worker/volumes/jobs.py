@@ -1,6 +1,6 @@
 """The volume jobs that are assigned to this node: run each once, report its result, and cancel it when it is withdrawn.
 
-Jobs are kept only in memory, so a restarted agent runs them again. `node_jobs.py` dispatches their work.
+Jobs are kept only in memory, so a restarted agent runs them again. `job_actions.py` does their work.
 """
 
 import asyncio
@@ -11,7 +11,6 @@ from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
-from pyswarm.worker.volumes.latest_job import LatestJob
 
 log = get_logger(__name__)
 
@@ -19,6 +18,8 @@ REPORT_RETRY_SECONDS: Final = 1.0
 REPORT_REPEAT_SECONDS: Final = 10.0
 """How often a result is resent if its job stays assigned, as it does after the managers restore a backup."""
 
+LatestJob = Callable[[], pb.VolumeJob]
+"""Returns the latest version of a job, whose credentials and peer address may change between attempts."""
 Perform = Callable[[LatestJob], Awaitable[pb.VolumeJobResult]]
 Report = Callable[[pb.VolumeJobResult], Awaitable[object]]
 

@@ -1,17 +1,15 @@
 """gRPC servicer from which peers read sealed `local` volumes, and snapshots of cluster volumes."""
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.proto.errors import PermissionDenied, Unavailable
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
-
-if TYPE_CHECKING:
-    from pyswarm.worker.volumes.replication.source import SnapshotSource
+from pyswarm.worker.volumes.replication.source import SnapshotSource
 
 log = get_logger(__name__)
 
@@ -19,9 +17,7 @@ log = get_logger(__name__)
 class VolumePeerServicer(pb_grpc.VolumePeerServicer):
     """`served_jobs` always holds the running SERVE jobs of `local` volumes, by operation id."""
 
-    def __init__(
-        self, runtime: Any, served_jobs: Mapping[str, pb.VolumeJob], snapshots: Callable[[], "SnapshotSource"]
-    ) -> None:
+    def __init__(self, runtime: Any, served_jobs: Mapping[str, pb.VolumeJob], snapshots: SnapshotSource) -> None:
         self._snapshots = snapshots
         self._runtime: pb_grpc.VolumeDataAsyncStub = pb_grpc.VolumeDataStub(runtime)
         self._served_jobs = served_jobs
@@ -42,20 +38,20 @@ class VolumePeerServicer(pb_grpc.VolumePeerServicer):
         log.info("volume sent to a peer", volume=request.name, to=caller_id)
 
     async def RequestSnapshots(self, request: pb.SnapshotRequest, _context: Any) -> pb.SnapshotOffer:
-        return await self._snapshots().offer(request, current_caller().node_id)
+        return await self._snapshots.offer(request, current_caller().node_id)
 
     async def ReadSnapshot(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
-        async with aclosing(self._snapshots().read(request, current_caller().node_id)) as chunks:
+        async with aclosing(self._snapshots.read(request, current_caller().node_id)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
     async def ReadDigest(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
-        async with aclosing(self._snapshots().digest(request, current_caller().node_id)) as chunks:
+        async with aclosing(self._snapshots.digest(request, current_caller().node_id)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
     async def WaitForShutdown(self, request: pb.ShutdownWait, _context: Any) -> pb.ShutdownNotice:
-        return await self._snapshots().wait_for_shutdown(request, current_caller().node_id)
+        return await self._snapshots.wait_for_shutdown(request, current_caller().node_id)
 
     def _authorize(self, request: pb.ExportVolumeRequest, caller_id: str) -> None:
         job = self._served_jobs.get(request.operation_id)

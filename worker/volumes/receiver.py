@@ -15,7 +15,7 @@ from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
-from pyswarm.worker.volumes.latest_job import LatestJob
+from pyswarm.worker.volumes.jobs import LatestJob
 
 log = get_logger(__name__)
 

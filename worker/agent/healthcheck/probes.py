@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.spec import HealthConfig
+from pyswarm.worker.agent.healthcheck.grpc_health import HealthCall
 from pyswarm.worker.agent.healthcheck.state import Health, after_probe, probe_delay_seconds, should_report
 from pyswarm.worker.runtime.port import RuntimePort
 
@@ -210,8 +211,6 @@ async def _read_status(reader: asyncio.StreamReader) -> str:
 
 async def _grpc_check(open_socket: SocketFactory, target: str, timeout_seconds: float) -> ProbeResult:
     """Call grpc.health.v1.Health/Check without TLS: the status SERVING passes."""
-    from pyswarm.worker.agent.healthcheck.grpc_health import HealthCall
-
     port, _, service = target.partition("/")
     address, reader, writer = await _open_connection(open_socket, port)
     call, size = HealthCall(service, authority=f"{address}:{port}", timeout_seconds=timeout_seconds), 0

@@ -2,7 +2,7 @@
 
 The node opens no port: it dials the manager that the leader names. docs/reference/relay.md has the design.
 
-    dialer.py       takes invitations and holds the connections to managers; imports the rest on first use
+    dialer.py       takes invitations and holds the connections to managers; imports builds.py on first use
     stream.py       the two calls of one stream, and its end marker
     outbox.py       combines waiting output into larger messages
     operations.py   maps a request to the runtime's calls

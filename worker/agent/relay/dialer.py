@@ -16,6 +16,8 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.tls import Certificates, Source, certificates_of, channel_credentials
 from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
+from pyswarm.worker.agent.relay.operations import Operations
+from pyswarm.worker.agent.relay.stream import serve_stream
 
 if TYPE_CHECKING:
     from pyswarm.worker.agent.relay.builds import FetchImage, ImageOperations
@@ -98,10 +100,6 @@ class RelayDialer:
             log.warning("a relayed stream failed", manager=address, reason=error.message)
 
     async def _serve_on_connection(self, group: asyncio.TaskGroup, key: _Key, stream_id: str) -> None:
-        # Imported lazily, to save memory on nodes that never relay a stream.
-        from pyswarm.worker.agent.relay.operations import Operations
-        from pyswarm.worker.agent.relay.stream import serve_stream
-
         address, certificates = key
         connection = self._connections.get(key)
         if connection is None:

@@ -2,14 +2,15 @@
 
 import shutil
 import sys
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from typing import Final
 
 from pyswarm.proto.errors import FailedPrecondition, Reason
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.docker import membership
-from pyswarm.worker.docker.engine.client import EngineClient
+from pyswarm.worker.docker.agent import Stop, run_agent
+from pyswarm.worker.docker.engine.client import DEFAULT_ADDRESS, EngineClient
 from pyswarm.worker.docker.engine.windows_files import WindowsFiles
 from pyswarm.worker.docker.windows import security, service_manager
 from pyswarm.worker.docker.windows.layout import log_file, program_directory
@@ -19,20 +20,17 @@ SESSION_SECONDS: Final = 90.0
 """How long `join` waits for the new service to connect."""
 
 
-def task_files(paths: NodePaths) -> WindowsFiles:
-    return WindowsFiles(paths.run / "secrets", security.make_private)
-
-
 async def join(
     paths: NodePaths,
     *,
     token: str,
     remote: str,
-    engine_address: str,
+    engine_address: str | None,
     availability: str,
     labels: Mapping[str, str],
 ) -> None:
     """Return once the service has a session with a manager. On any failure, what was done so far is undone."""
+    engine_address = engine_address or DEFAULT_ADDRESS
     security.check_program_directory(program_directory())
     is_new = security.prepare_data_directory(paths.root)
     if paths.node_file.exists():
@@ -80,6 +78,19 @@ async def leave(paths: NodePaths) -> None:
         _remove_data(paths, keep_root=paths.config_file.parent.exists())
 
 
+async def serve(paths: NodePaths, wait_for_stop: Callable[[], Awaitable[bool]]) -> None:
+    """Run the service's agent until `wait_for_stop` returns whether the machine is shutting down."""
+
+    async def wait() -> Stop:
+        return Stop.SHUTDOWN if await wait_for_stop() else Stop.RESTART
+
+    await run_agent(paths, wait, files=_task_files(paths))
+
+
+def _task_files(paths: NodePaths) -> WindowsFiles:
+    return WindowsFiles(paths.run / "secrets", security.make_private)
+
+
 async def _warn_of_linux_containers(engine_address: str) -> None:
     async with EngineClient(engine_address) as client:
         info = await client.info()
@@ -93,7 +104,7 @@ async def _warn_of_linux_containers(engine_address: str) -> None:
 
 async def _leave_cluster(paths: NodePaths) -> None:
     try:
-        warnings = await membership.leave(paths, files=task_files(paths))
+        warnings = await membership.leave(paths, files=_task_files(paths))
     except FailedPrecondition as error:  # a damaged node.json must not keep the key and the secrets on disk
         warnings = (
             f"this node's containers were not removed: {error.message}. List them with "

@@ -64,7 +64,6 @@ def _parser() -> argparse.ArgumentParser:
 
 async def _run_command(arguments: argparse.Namespace) -> int:
     # Imported late: the service must report to Windows before it loads gRPC.
-    from pyswarm.worker.docker.engine.client import DEFAULT_ADDRESS
     from pyswarm.worker.docker.windows import commands
 
     logging.disable(logging.WARNING)  # `leave` runs an agent in this process
@@ -81,7 +80,7 @@ async def _run_command(arguments: argparse.Namespace) -> int:
         paths,
         token=_read_token(arguments.token_file) if arguments.token is None else arguments.token.strip(),
         remote=with_port(arguments.remote),
-        engine_address=arguments.docker_socket or DEFAULT_ADDRESS,
+        engine_address=arguments.docker_socket,
         availability=arguments.availability,
         labels=dict(arguments.label),
     )

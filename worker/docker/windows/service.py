@@ -1,4 +1,4 @@
-"""The Windows service: run the agent, and turn the service manager's requests into `Stop` values."""
+"""The Windows service: run the agent until the service manager asks it to stop."""
 
 import asyncio
 import io
@@ -7,7 +7,7 @@ import sys
 import traceback
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pywintypes
 import servicemanager
@@ -20,9 +20,6 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.docker.windows.bounded_log import BoundedLog
 from pyswarm.worker.docker.windows.layout import log_file
 from pyswarm.worker.docker.windows.service_manager import SERVICE_NAME, STOP_SECONDS
-
-if TYPE_CHECKING:
-    from pyswarm.worker.docker.agent import Stop
 
 _STDERR: Final = 2
 
@@ -67,16 +64,12 @@ class AgentService:
 
     async def _run_agent(self) -> None:
         # Imported late: Windows allows 30 s for the first report, and a busy boot makes these imports slow.
-        from pyswarm.worker.docker.agent import run_agent
-        from pyswarm.worker.docker.windows.commands import task_files
+        from pyswarm.worker.docker.windows import commands
 
-        await run_agent(self._paths, self._wait_for_stop, files=task_files(self._paths))
+        await commands.serve(self._paths, self._wait_for_stop)
 
-    async def _wait_for_stop(self) -> "Stop":
-        from pyswarm.worker.docker.agent import Stop
-
-        control = await asyncio.wrap_future(self._control)
-        return Stop.RESTART if control == win32service.SERVICE_CONTROL_STOP else Stop.SHUTDOWN
+    async def _wait_for_stop(self) -> bool:
+        return bool(await asyncio.wrap_future(self._control) == win32service.SERVICE_CONTROL_PRESHUTDOWN)
 
     def _on_control(self, control: int) -> int:
         """Called in the process's main thread."""

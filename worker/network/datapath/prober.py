@@ -99,7 +99,8 @@ class DataPathProber:
         )
 
     async def _tick_if_needed(self) -> None:
-        if not self._tunnels:
+        while not self._tunnels and not tunnels_of(self._views):
+            self._has_changes.clear()
             await self._has_changes.wait()
         await self.tick()
 

@@ -9,6 +9,7 @@ import asyncio
 import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import TypeVar
@@ -53,9 +54,12 @@ class DnsController:
         self._defaults = defaults
         self._activation = ServerActivation(paths)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
+        self._is_in_use = asyncio.Event()
+        """Until the node has a network or the names file, the controller starts no thread and no timer."""
+        if paths.names_file.exists():
+            self._is_in_use.set()
         # The remaining attributes are only used in the thread.
         self._views: Views | None = None
-        self._clients = registered_clients(paths.names_file)
         self._file = Writer(paths.names_file, self._all_records)
         self._rate_limited_inode = 0
         """The inode of the overlay namespace that has the rate limit."""
@@ -64,6 +68,9 @@ class DnsController:
         """How many more idle checks the file and the server are kept for, after the last network was removed."""
 
     async def converge(self, views: Views) -> None:
+        if not views.networks and not self._is_in_use.is_set():
+            return
+        self._is_in_use.set()
         had_file = self._paths.names_file.exists()
         await self._in_thread(lambda: self._reset(views))
         if had_file and not views.networks:
@@ -71,10 +78,12 @@ class DnsController:
 
     async def follow(self, views: Views, changes: Changes) -> None:
         if changes.networks:
+            self._is_in_use.set()
             await self._in_thread(lambda: self._follow(views, changes))
 
     async def run(self) -> None:
         """Stop the server when it has been idle for a while, and restore its rules, until cancelled."""
+        await self._is_in_use.wait()
         async with asyncio.TaskGroup() as group:
             group.create_task(
                 repair_periodically(
@@ -128,7 +137,8 @@ class DnsController:
 
     async def unregister_client(self, container_id: str) -> None:
         """Unregister a container. If it started without a network, it goes back to querying its own DNS servers."""
-        await self._in_thread(lambda: self._unregister(container_id))
+        if self._is_in_use.is_set():
+            await self._in_thread(lambda: self._unregister(container_id))
 
     async def close(self) -> None:
         """Close the names file. The server keeps running."""
@@ -137,7 +147,7 @@ class DnsController:
 
     async def remove_everything(self) -> None:
         had_file = self._paths.names_file.exists()
-        await self._in_thread(self._clients.clear)
+        await self._in_thread(lambda: self._clients.clear())
         await self._in_thread(lambda: self._reset(Views()))
         if had_file:
             await self._activation.withdraw()
@@ -146,6 +156,11 @@ class DnsController:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     # -- in the thread
+
+    @cached_property
+    def _clients(self) -> dict[str, ClientRegistration]:
+        """Read on first use, so that an unreadable file is a node condition and does not end the worker."""
+        return registered_clients(self._paths.names_file)
 
     def _reset(self, views: Views) -> None:
         self._views, self._idle_checks_left = views, 0

@@ -28,6 +28,7 @@ class Bridge:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._links = Links()
+        self.rtnl = self._links.rtnl
         self.veths = Veths(self._links)
         self._has_ipv6 = False
         self.subnet = subnet or _choose_subnet(routes())

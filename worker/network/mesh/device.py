@@ -48,10 +48,10 @@ class DeviceConfig(NamedTuple):
 
 
 class MeshDevice:
-    """Acts in the namespace of the thread that creates it."""
+    """`rtnl` is in the host's namespace, as is the calling thread."""
 
-    def __init__(self) -> None:
-        self._rtnl = RtnetlinkSocket()
+    def __init__(self, rtnl: RtnetlinkSocket) -> None:
+        self._rtnl = rtnl
         self._tunnel = Tunnel(MESH, MESH_VNI, self._rtnl)
 
     def converge(self, config: DeviceConfig, peers: Collection[Peer]) -> None:
@@ -111,9 +111,6 @@ class MeshDevice:
         """Remove the device, its routes and its rule, if they exist."""
         self._remove_except((), ())
         self._tunnel.remove()
-
-    def close(self) -> None:
-        self._rtnl.close()
 
     def _address(self, family: Family, config: DeviceConfig) -> rtnetlink.Request:
         address, length = _own_address(family, config)

@@ -13,6 +13,7 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.kernel import dumps, scripts, sysctls
 from pyswarm.worker.kernel.nft import PacketFilter
+from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.datapath.tunnel import TunnelEnd
 from pyswarm.worker.network.host import listeners
 from pyswarm.worker.network.host.forwarding import OtherFirewalls
@@ -38,6 +39,7 @@ class Mesh:
 
     def __init__(
         self,
+        rtnl: RtnetlinkSocket,
         packet_filter: PacketFilter,
         flows: TrackedFlows,
         open_ports: OpenPorts,
@@ -58,7 +60,7 @@ class Mesh:
         self._subnets = subnets
         self._publishes_ipv6 = publishes_ipv6
         self._observe_forwarding = observe_forwarding
-        self._device = MeshDevice()
+        self._device = MeshDevice(rtnl)
         self._forwarded = ForwardedFlows(flows, mark)
         self._engines = EngineForwarding(packet_filter, flows, address=data_path.address, mark=mark)
         self._other_firewalls = OtherFirewalls(packet_filter, MESH)
@@ -158,9 +160,6 @@ class Mesh:
         self._views, self._applied, self.problems = None, None, ()
         self._tear_down()
         self._engines.remove_everything()
-
-    def close(self) -> None:
-        self._device.close()
 
     def _set_up(self, state: MeshState, tables: frozenset[scripts.Table]) -> None:
         # IPv6 connections may outlast the last IPv6 share.

@@ -14,17 +14,18 @@ from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS, RESOLVER_FIL
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.model.network_views import Endpoint
 from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.network.dns.controller import DnsController
 from pyswarm.worker.network.model.container_links import NetworkRequest, free_link, overlay_links
 from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.node.host_network import NodeNetwork
-from pyswarm.worker.network.node.on_demand import OnDemandDns, OnDemandOverlay
+from pyswarm.worker.network.overlay.overlay import Overlay
 
 
 class ManualConnections:
     """A `Follower` that runs after the components it calls. `requests` is a live view of the node's containers."""
 
     def __init__(
-        self, host: NodeNetwork, overlay: OnDemandOverlay, dns: OnDemandDns, requests: Mapping[str, NetworkRequest]
+        self, host: NodeNetwork, overlay: Overlay, dns: DnsController, requests: Mapping[str, NetworkRequest]
     ) -> None:
         self._host = host
         self._overlay = overlay
@@ -73,7 +74,7 @@ class ManualConnections:
         for link, endpoint in overlay_links(request).items():
             is_missing = endpoint.network_id not in attached and endpoint.network_id in views.networks
             if is_missing and request.id in self._requests and namespaces.is_pinned(namespace):
-                await self._overlay.load().attach(
+                await self._overlay.attach(
                     request.id, namespace, network_id=endpoint.network_id, address=endpoint.address, link=link
                 )
 
@@ -87,9 +88,9 @@ class ManualConnections:
             if network_id not in attached:
                 links = await asyncio.to_thread(namespaces.within, namespace, socket.if_nameindex)
                 link = free_link([name for _, name in links])
-                await self._overlay.load().attach(id, namespace, network_id=network_id, address=address, link=link)
+                await self._overlay.attach(id, namespace, network_id=network_id, address=address, link=link)
         if not request.addresses:
-            await self._dns.load().register_client(
+            await self._dns.register_client(
                 id,
                 namespace,
                 address=await asyncio.to_thread(namespaces.within, namespace, dns_source_address),

@@ -9,7 +9,7 @@ import ipaddress
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -27,19 +27,17 @@ from pyswarm.worker.network.host.ipam import claim, gateway_of
 from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
 from pyswarm.worker.network.host.ports import check_ports
 from pyswarm.worker.network.mesh.engine_ports import engine_port_of, has_engine_shares
+from pyswarm.worker.network.mesh.engine_prober import EngineProber
 from pyswarm.worker.network.model.container_links import Ports
 from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.node.addresses import Addresses
 from pyswarm.worker.network.node.host_side import AttachedTask, HostSettings, HostSide
 from pyswarm.worker.network.repair.health import RepairFailures
 from pyswarm.worker.network.repair.periodic_repair import repair_periodically
+from pyswarm.worker.network.standalone.access_rules import ContainerAccess
+from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 __all__ = ["DEFAULT_OPTIONS", "AttachOptions", "Attachment", "NodeNetwork", "Ports"]
-
-if TYPE_CHECKING:
-    from pyswarm.worker.network.mesh.engine_prober import EngineProber
-    from pyswarm.worker.network.standalone.access_rules import ContainerAccess
-    from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 log = get_logger(__name__)
 
@@ -124,7 +122,7 @@ class NodeNetwork:
         if task_id in self._addresses.held and options != previous:
             self._addresses.assign(task_id, self.address_of(task_id), options)
 
-    async def start(self, expected: Mapping[str, Ports], sandboxes: Collection["Sandbox"] = ()) -> None:
+    async def start(self, expected: Mapping[str, Ports], sandboxes: Collection[Sandbox] = ()) -> None:
         """Create the bridge, keep the `expected` tasks (open ports by id) and the `sandboxes`, and remove the rest.
 
         The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
@@ -223,11 +221,11 @@ class NodeNetwork:
         """Return the open ports by task id."""
         return self._published
 
-    async def set_access(self, container_id: str, access: "ContainerAccess") -> None:
+    async def set_access(self, container_id: str, access: ContainerAccess) -> None:
         """Set a standalone container's published ports."""
         await self._run(lambda: self._side.host_access.put(container_id, access))
 
-    async def set_bridge_ports(self, sandbox: "Sandbox", *, adds_links: bool) -> None:
+    async def set_bridge_ports(self, sandbox: Sandbox, *, adds_links: bool) -> None:
         """Set a standalone container's links to local networks. Without `adds_links`, only change and remove them."""
         await self._run(lambda: self._side.local_bridges.put(sandbox, adds_links=adds_links))
 
@@ -308,18 +306,14 @@ class NodeNetwork:
 
     async def _probe_engine_nodes(self, group: asyncio.TaskGroup) -> None:
         own_address = self._settings.data_path.address
+        self._engine_prober = EngineProber(group, self._apply_engine_probes)
         try:
             while True:
                 await self._has_engine_changes.wait()
                 self._has_engine_changes.clear()
                 shares = self._views.mesh.shares.values() if self._views and self._views.place.is_entry else ()
                 ports = [port for share in shares if (port := engine_port_of(share, own_address)) is not None]
-                if ports and self._engine_prober is None:
-                    from pyswarm.worker.network.mesh.engine_prober import EngineProber  # most clusters never need it
-
-                    self._engine_prober = EngineProber(group, self._apply_engine_probes)
-                if self._engine_prober is not None:
-                    await self._engine_prober.set_ports(ports)
+                await self._engine_prober.set_ports(ports)
         finally:
             self._engine_prober = None
             self._has_engine_changes.set()

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
-from pyswarm.worker.kernel import dumps, scripts, sysctls
+from pyswarm.worker.kernel import dumps, sysctls
 from pyswarm.worker.kernel.nft_monitor import MonitoredPacketFilter
 from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.firewall.firewall import Firewall, FirewallSettings
@@ -35,17 +35,15 @@ from pyswarm.worker.network.host.plan import (
 )
 from pyswarm.worker.network.host.ports import Port, PortTargets, opened, table_of
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
-from pyswarm.worker.network.mesh.on_demand import OnDemandMesh
+from pyswarm.worker.network.mesh.mesh import Mesh
 from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
 from pyswarm.worker.network.model.container_links import Ports
 from pyswarm.worker.network.repair.periodic_repair import log_restored, run_all
+from pyswarm.worker.network.standalone.host_access import HostAccess
+from pyswarm.worker.network.standalone.sandbox import Sandbox
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.local_bridges.local_bridges import LocalBridges
-    from pyswarm.worker.network.mesh.mesh import Mesh
-    from pyswarm.worker.network.standalone.host_access import HostAccess
-    from pyswarm.worker.network.standalone.sandbox import Sandbox
-
 _NO_PORTS: PortTargets = frozenset()
 _BRIDGE_TABLES = (*map(table_of, FAMILIES), *isolation.TABLES)
 
@@ -114,8 +112,18 @@ class HostSide:
             node_address=settings.data_path.address,
         )
         self._flows = TrackedFlows()
-        self.mesh = OnDemandMesh(self._create_mesh)
-        self._host_access: HostAccess | None = None
+        self.mesh = Mesh(
+            self.bridge.rtnl,
+            self._filter,
+            self._flows,
+            self._rules.open_ports,
+            data_path=settings.data_path,
+            mark=settings.mark,
+            subnets=self._subnets,
+            publishes_ipv6=settings.publishes_ipv6,
+            observe_forwarding=self._firewall.observe_forwarding,
+        )
+        self.host_access = HostAccess(self._filter, self._flows, self._firewall)
         self._settings = settings
         self._local_bridges: LocalBridges | None = None
         self._opened: dict[str, PortTargets] = {}
@@ -127,7 +135,7 @@ class HostSide:
 
     @property
     def local_bridges(self) -> "LocalBridges":
-        """Loaded on first use: a node without local networks never imports the module."""
+        """Imported and created on first use: a node without local networks needs none of its sockets."""
         if self._local_bridges is None:
             from pyswarm.worker.network.local_bridges.local_bridges import LocalBridges
 
@@ -140,15 +148,6 @@ class HostSide:
                 overlay_namespace=self._settings.overlay_namespace,
             )
         return self._local_bridges
-
-    @property
-    def host_access(self) -> "HostAccess":
-        """Loaded on first use: a node without standalone containers never imports the module."""
-        if self._host_access is None:
-            from pyswarm.worker.network.standalone.host_access import HostAccess
-
-            self._host_access = HostAccess(self._filter, self._flows, self._firewall)
-        return self._host_access
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
         """Return why published ports are not served here. Unlike the other methods, any thread may call it."""
@@ -178,15 +177,14 @@ class HostSide:
             self.bridge.veths.enable_nat64(host_link(task_id))
         self._flush_stale_flows(self._rules.open_ports.counts())
 
-    def start_standalone(self, sandboxes: Collection["Sandbox"]) -> None:
+    def start_standalone(self, sandboxes: Collection[Sandbox]) -> None:
         """Take over the local bridges and the published ports of these standalone containers."""
         if (
             any(link.is_node_local for sandbox in sandboxes for link in sandbox.attachments)
             or _has_local_network_state()
         ):
             self.local_bridges.start(sandboxes)
-        if sandboxes or scripts.any_exists(ACCESS_TABLES, dumps.tables()):
-            self.host_access.start(sandboxes)
+        self.host_access.start(sandboxes)
 
     def attach(self, task_id: str, member: AttachedTask, *, is_changed: bool) -> None:
         """Attach a task, installing its isolation rules first. With `is_changed`, its old veth pair is replaced."""
@@ -274,7 +272,7 @@ class HostSide:
         if changes.may_affect(_BRIDGE_TABLES):
             steps += [self._rules.rewrite, lambda: self._flush_stale_flows(self._rules.open_ports.counts())]
         if changes.may_affect(ACCESS_TABLES):
-            steps.append(lambda: self.host_access.rewrite())
+            steps.append(self.host_access.rewrite)
         if changes.may_affect([LOCAL_BRIDGES_TABLE]) and self._local_bridges is not None:
             steps.append(self._local_bridges.rewrite_rules)
         run_all(*steps)
@@ -286,7 +284,7 @@ class HostSide:
         have_rules_changed = generation != self._checked_generation
         if self._rules.resync(have_rules_changed=have_rules_changed):
             self._flush_stale_flows(self._rules.open_ports.counts())
-        parts = [part for part in (self.mesh, self._local_bridges, self._host_access) if part is not None]
+        parts = [part for part in (self.mesh, self._local_bridges, self.host_access) if part is not None]
         run_all(*(partial(part.resync, have_rules_changed=have_rules_changed) for part in parts))
         self._checked_generation = generation
 
@@ -301,22 +299,8 @@ class HostSide:
     def close(self) -> None:
         if self._local_bridges is not None:
             self._local_bridges.close()
-        for part in (self.mesh, self._flows, self.bridge, self._firewall, self._filter):
+        for part in (self._flows, self.bridge, self._firewall, self._filter):
             part.close()
-
-    def _create_mesh(self) -> "Mesh":
-        from pyswarm.worker.network.mesh.mesh import Mesh
-
-        return Mesh(
-            self._filter,
-            self._flows,
-            self._rules.open_ports,
-            data_path=self._settings.data_path,
-            mark=self._settings.mark,
-            subnets=self._subnets,
-            publishes_ipv6=self._settings.publishes_ipv6,
-            observe_forwarding=self._firewall.observe_forwarding,
-        )
 
     def _ensure_ipv6_gateway(self) -> None:
         self.bridge.ensure_ipv6()

@@ -15,14 +15,15 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import NONE, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.network.dns.controller import DnsController
 from pyswarm.worker.network.host.plan import FAMILIES
 from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.network.model.views import Views
 from pyswarm.worker.network.node.connected import dns_source_address, host_dns_servers
 from pyswarm.worker.network.node.host_network import NodeNetwork
 from pyswarm.worker.network.node.hostname_ports import redirect_ports_to, stop_redirecting
-from pyswarm.worker.network.node.on_demand import OnDemandDns, OnDemandOverlay
 from pyswarm.worker.network.node.view_sync import ViewSync
+from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.standalone.access_rules import ContainerAccess, access_of, proxied_ports
 from pyswarm.worker.network.standalone.link_options import apply_link_options
 from pyswarm.worker.network.standalone.port_proxy import PortProxy
@@ -44,7 +45,7 @@ class StandaloneSandboxes:
     """Manages the sandboxes. `by_id` maps container ids to sandboxes, starting with the previous worker's."""
 
     def __init__(
-        self, paths: NodePaths, host: NodeNetwork, overlay: OnDemandOverlay, dns: OnDemandDns, view_sync: ViewSync
+        self, paths: NodePaths, host: NodeNetwork, overlay: Overlay, dns: DnsController, view_sync: ViewSync
     ) -> None:
         self._files = SandboxFiles(paths)
         self._host = host
@@ -167,7 +168,7 @@ class StandaloneSandboxes:
         await self._host.set_access(id, ContainerAccess())
 
     async def _attach(self, id: str, attachment: SandboxAttachment) -> None:
-        await self._overlay.load().attach(
+        await self._overlay.attach(
             id,
             self._host.namespace_of(id),
             network_id=attachment.network_id,
@@ -185,7 +186,7 @@ class StandaloneSandboxes:
             await self._dns.unregister_client(sandbox.id)
             return
         nameservers = sandbox.dns_servers or (sandbox.gateway or self._host.gateway, *host_dns_servers())
-        await self._dns.load().register_client(
+        await self._dns.register_client(
             sandbox.id,
             namespace,
             address=dns_source,

@@ -57,6 +57,10 @@ class Overlay:
         self._removed: set[str] = set()
         self._lost: set[str] = set()
         self._has_removed_backends = asyncio.Event()
+        self._is_in_use = asyncio.Event()
+        """Until the node has a network or the namespace, the overlay starts no thread and no timer."""
+        if namespaces.is_pinned(self._path):
+            self._is_in_use.set()
         # Only used by the overlay's thread:
         self._views = Views()
         self._has_networks = False
@@ -64,10 +68,13 @@ class Overlay:
 
     async def converge(self, views: Views) -> None:
         """Do a full resync with `views`, without interrupting traffic."""
-        await self._run(lambda: self._converge(views))
+        if self._is_needed_for(views):
+            await self._run(lambda: self._converge(views))
 
     async def follow(self, views: Views, changes: Changes) -> None:
         """Apply `changes`. `run` deletes the conntrack entries of endpoints that are gone."""
+        if not self._is_needed_for(views):
+            return
         await self._run(lambda: self._follow(views, changes))
         removed, lost = removed_backends(changes.networks)
         if removed:
@@ -106,6 +113,7 @@ class Overlay:
 
     async def run(self) -> None:
         """Repair changes by other programs, and delete the conntrack entries of removed endpoints, until cancelled."""
+        await self._is_in_use.wait()
         async with asyncio.TaskGroup() as group:
             repair_loop = repair_periodically(
                 self.repair, interval_seconds=REPAIR_SECONDS, part="the overlay", failures=self.failures
@@ -143,6 +151,11 @@ class Overlay:
         self._thread.shutdown()
         self._host_namespace.close()
 
+    def _is_needed_for(self, views: Views) -> bool:
+        if views.networks:
+            self._is_in_use.set()
+        return self._is_in_use.is_set()
+
     async def _flush_next(self) -> None:
         await self._has_removed_backends.wait()
         self._has_removed_backends.clear()
@@ -157,6 +170,8 @@ class Overlay:
 
     async def _with_router(self, work: Callable[[Router], T]) -> T | None:
         """Return the result of `work`, if the namespace exists."""
+        if not self._is_in_use.is_set():
+            return None
         return await self._run(lambda: work(router) if (router := self._open_router()) is not None else None)
 
     async def _run(self, work: Callable[[], T]) -> T:

@@ -8,7 +8,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import ManagerPool
@@ -17,9 +17,7 @@ from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unava
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.v1 import networks_pb2 as pb
 from pyswarm.proto.v1.networks_pb2_grpc import NetworksStub
-
-if TYPE_CHECKING:
-    from pyswarm.worker.network.networks import Networks
+from pyswarm.worker.network.networks import Networks
 
 log = get_logger(__name__)
 
@@ -30,7 +28,7 @@ ATTACH_SECONDS = 20.0
 
 
 class ClusterNetworks:
-    def __init__(self, pool: ManagerPool, network: "Networks") -> None:
+    def __init__(self, pool: ManagerPool, network: Networks) -> None:
         self._pool = pool
         self._network = network
         self._joining: Counter[str] = Counter()

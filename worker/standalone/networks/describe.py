@@ -1,7 +1,5 @@
 """Describe the network links and ports of containers and tasks for clients (pure)."""
 
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from pyswarm.common.values.network_address import derive_ipv6
@@ -12,11 +10,9 @@ from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.model.standalone import AttachedNetwork, PortBinding, StandaloneContainer, StandaloneEndpoint
 from pyswarm.worker.network.host.plan import hardware_address_of
+from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment
 from pyswarm.worker.standalone.networks.ports import ANY
-
-if TYPE_CHECKING:
-    from pyswarm.worker.network.networks import Networks
 
 
 def on_network(
@@ -32,7 +28,7 @@ def on_network(
     return AttachedNetwork(id, network.name, cidr, network.gateway, address6, gateway6, hardware_address, aliases)
 
 
-def on_bridge(id: str, network: "Networks") -> AttachedNetwork:
+def on_bridge(id: str, network: Networks) -> AttachedNetwork:
     if (endpoint := network.host.bridge_address_of(id)) is None:
         return AttachedNetwork(built_in_id(BRIDGE), BRIDGE)
     address, length, options = endpoint
@@ -43,7 +39,7 @@ def on_bridge(id: str, network: "Networks") -> AttachedNetwork:
     )
 
 
-def tasks_of(network: "Networks") -> list[StandaloneContainer]:
+def tasks_of(network: Networks) -> list[StandaloneContainer]:
     """Return the links and ports of the tasks that have joined."""
     tasks, views, published = [], network.views.networks, network.host.published()
     for id, request in network.requests.items():

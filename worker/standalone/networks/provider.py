@@ -6,7 +6,6 @@ In a cluster the agent starts and runs that object. Otherwise this module does, 
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rpc.client import ManagerPool
@@ -14,11 +13,9 @@ from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.repair.periodic_repair import repair_periodically
 from pyswarm.worker.standalone.networks.cluster import ClusterNetworks
-
-if TYPE_CHECKING:
-    from pyswarm.worker.network.networks import Networks
 
 READY_SECONDS = 60.0
 """How long a container waits for the agent to start the network, or to have left the cluster."""
@@ -66,7 +63,7 @@ class NetworkProvider:
                 self._run_task = group.create_task(network.run(), name="keep-own-network")
 
     @asynccontextmanager
-    async def locked(self) -> AsyncIterator["Networks"]:
+    async def locked(self) -> AsyncIterator[Networks]:
         """Yield the network once it is started, to one caller at a time. Raises Unavailable."""
         try:
             async with asyncio.timeout(READY_SECONDS):
@@ -78,7 +75,7 @@ class NetworkProvider:
         finally:
             network.standalone_lock.release()
 
-    async def enter_cluster(self, data_path: DataPath, pool: ManagerPool) -> "Networks":
+    async def enter_cluster(self, data_path: DataPath, pool: ManagerPool) -> Networks:
         """Replace the network with one for a cluster member, and return it. The agent starts and runs it."""
         async with self._replace_lock:
             await self._close()
@@ -105,7 +102,7 @@ class NetworkProvider:
         if self.cluster is not None:
             await self.cluster.release_unused()
 
-    async def _acquire(self) -> "Networks":
+    async def _acquire(self) -> Networks:
         while True:
             async with self._replace_lock:
                 if self.current is None and not self._is_in_cluster:
@@ -123,9 +120,7 @@ class NetworkProvider:
                 return network
             network.standalone_lock.release()
 
-    def _create(self, data_path: DataPath) -> "Networks":
-        from pyswarm.worker.network.networks import Networks  # imported only when a network is needed
-
+    def _create(self, data_path: DataPath) -> Networks:
         return Networks(
             self._paths, self._settings, data_path, is_in_cluster=self._is_in_cluster, is_usable=self._is_usable
         )

@@ -4,7 +4,6 @@ import asyncio
 import socket
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -17,6 +16,9 @@ from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.model.standalone import PortBinding, StandaloneSpec
 from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.sysctls import has_ipv6 as host_has_ipv6
+from pyswarm.worker.network.host.listeners import bind_error
+from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 from pyswarm.worker.standalone.networks import ports
 from pyswarm.worker.standalone.networks.addresses import address6_on, address_on, reserved_addresses
@@ -24,9 +26,6 @@ from pyswarm.worker.standalone.networks.attachments import LinkedContainer, Requ
 from pyswarm.worker.standalone.networks.catalogue import Catalogue
 from pyswarm.worker.standalone.networks.driver_options import BINDING_OPTION
 from pyswarm.worker.standalone.networks.validation import OF_CONTAINER
-
-if TYPE_CHECKING:
-    from pyswarm.worker.network.networks import Networks
 
 _LOOPBACK = "127.0.0.1"
 
@@ -42,7 +41,7 @@ class JoinResult(Struct, frozen=True):
     shares_with: str = ""
 
 
-def join_result_of(sandbox: Sandbox, network: "Networks", *, linked: tuple[LinkedContainer, ...] = ()) -> JoinResult:
+def join_result_of(sandbox: Sandbox, network: Networks, *, linked: tuple[LinkedContainer, ...] = ()) -> JoinResult:
     if sandbox.network_mode == HOST:
         return JoinResult(HOST, gateway=_LOOPBACK)
     address = sandbox.attachments[0].address if sandbox.attachments and sandbox.has_embedded_dns else sandbox.address
@@ -51,7 +50,7 @@ def join_result_of(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linke
     return JoinResult(str(network.host.namespace_of(sandbox.id)), address, gateway, sandbox.has_embedded_dns, linked)
 
 
-async def probe_socket_of(sandbox: Sandbox, network: "Networks") -> tuple[str, socket.socket]:
+async def probe_socket_of(sandbox: Sandbox, network: Networks) -> tuple[str, socket.socket]:
     """Return a container's first address, and a TCP socket in its namespace."""
     namespace = join_result_of(sandbox, network).namespace
     if namespace == HOST:
@@ -61,7 +60,7 @@ async def probe_socket_of(sandbox: Sandbox, network: "Networks") -> tuple[str, s
 
 
 def with_address(
-    request: RequestedEndpoint, network: "Networks", catalogue: Catalogue, specs: Iterable[StandaloneSpec]
+    request: RequestedEndpoint, network: Networks, catalogue: Catalogue, specs: Iterable[StandaloneSpec]
 ) -> RequestedEndpoint:
     """Return an endpoint with addresses on a network of this node. Raises NotFound, or like `address_on`.
 
@@ -114,14 +113,11 @@ class PortAllocator:
         spec: StandaloneSpec,
         exposed: Iterable[str],
         endpoints: Sequence[RequestedEndpoint],
-        network: "Networks",
+        network: Networks,
     ) -> Sandbox:
         """Return the sandbox of a starting container, with its ports. Raises like `PortChooser.choose`."""
         if not (requested := ports.requested_ports(spec, exposed)):
             return sandbox
-        from pyswarm.worker.kernel.sysctls import has_ipv6 as host_has_ipv6
-        from pyswarm.worker.network.host.listeners import bind_error  # imported lazily, like `Networks`
-
         chooser = ports.PortChooser(_used_ports(network), bind_error, next_free=self._next_free)
         default_address = endpoints[0].network.spec.options.get(BINDING_OPTION, "") if endpoints else ""
         default_address = ports.normalize(PortBinding(target_port=1, host_address=default_address)).host_address
@@ -133,7 +129,7 @@ class PortAllocator:
         return replace(sandbox, ports=chosen, loopback6_ports=tuple(chooser.without_address))
 
 
-def _used_ports(network: "Networks") -> Iterator[tuple[str, str, int]]:
+def _used_ports(network: Networks) -> Iterator[tuple[str, str, int]]:
     for sandbox in network.standalone.by_id.values():
         yield from ((port.protocol, port.host_address, port.host_port) for port in sandbox.ports)
     task_ports = [port for opened in network.host.published().values() for port in opened]

@@ -8,7 +8,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
-from pyswarm.worker.volumes.latest_job import LatestJob
+from pyswarm.worker.volumes.jobs import LatestJob
 from pyswarm.worker.volumes.replication.pipes import IDLE_SECONDS_MAX, SnapshotPipes, next_chunk
 
 log = get_logger(__name__)

@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.peer_listener import PeerListener
-from pyswarm.worker.volumes.latest_job import LatestJob
+from pyswarm.worker.volumes.jobs import LatestJob
 from pyswarm.worker.volumes.replication.pipes import IDLE_SECONDS_MAX, SnapshotPipes
 
 log = get_logger(__name__)

@@ -1,7 +1,7 @@
-"""Which components a node's network loads, on a real kernel. A test makes a module unimportable to see that."""
+"""The components that a node's network does not use leave nothing in the kernel, and remove what they find."""
 
 import asyncio
-import sys
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -24,21 +24,13 @@ from pyswarm.worker.network.datapath import prober
 from pyswarm.worker.network.dns.controller import ServerActivation
 from pyswarm.worker.network.host.plan import ACCESS_TABLES, MESH
 from pyswarm.worker.network.mesh.rules import BALANCING_TABLES
+from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
 from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
 from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.network.networks import Networks
 
 pytestmark = pytest.mark.kernel
 
-OVERLAY = "pyswarm.worker.network.overlay.overlay"
-ON_DEMAND = (
-    OVERLAY,
-    "pyswarm.worker.network.dns.controller",
-    "pyswarm.worker.network.datapath.prober",
-    "pyswarm.worker.network.mesh.mesh",
-    "pyswarm.worker.network.node.sandboxes",
-    "pyswarm.worker.network.standalone.host_access",
-)
 PLACE = LocalNodeInfo(1, 4789, is_entry=True)
 PEERS = (Peer(1, "n1", "10.9.0.1", 1500), Peer(2, "n2", "10.9.0.2", 1500))
 WITH_NETWORK = NetworkUpdate(
@@ -69,23 +61,30 @@ async def running_network(paths: NodePaths, *, leaves_state: bool = False) -> As
         await networks.close()
 
 
-def test_a_node_without_networks_and_published_ports_loads_no_optional_component(machine: Machine, paths: NodePaths):
+def test_a_node_without_networks_and_published_ports_has_no_thread_link_or_table_for_them(
+    machine: Machine, paths: NodePaths
+):
     async def scenario() -> None:
-        async with running_network(paths, leaves_state=True) as networks:
+        earlier_threads = set(threading.enumerate())
+        async with running_network(paths) as networks:
             networks.take(NetworkUpdate(place=PLACE, mesh=(MeshViewUpdate(True, peers=PEERS),)))
             await networks.wait_until_applied()
             await networks.join(NetworkRequest("task"))
             await networks.leave("task")
             await networks.host.resync()
             assert (networks.problems(), networks.conditions()) == ((), ())
+            threads = {thread.name.partition("_")[0] for thread in set(threading.enumerate()) - earlier_threads}
+            assert "network" in threads
+            assert threads & {"overlay", "overlay-flush", "names", "datapath-prober"} == set()
+            assert (paths.overlay_namespace.exists(), paths.names_file.exists()) == (False, False)
+            assert MESH not in machine.ip("link")
+            tables = machine.nft("list", "tables")
+            assert [table for table in (*MESH_TABLES, *ACCESS_TABLES) if f"table {table}\n" in tables] == []
 
-    with pytest.MonkeyPatch.context() as patch:
-        for module in ON_DEMAND:
-            patch.setitem(sys.modules, module, None)
-        machine.run(lambda: asyncio.run(scenario()))
+    machine.run(lambda: asyncio.run(scenario()))
 
 
-def test_the_prober_starts_as_soon_as_the_first_published_port_loads_it(
+def test_the_prober_starts_as_soon_as_the_first_port_is_published(
     machine: Machine, paths: NodePaths, monkeypatch: pytest.MonkeyPatch
 ):
     """The mesh avoids a peer until it has answered a probe."""
@@ -96,6 +95,9 @@ def test_the_prober_starts_as_soon_as_the_first_published_port_loads_it(
 
     async def scenario() -> None:
         async with running_network(paths) as networks:
+            networks.take(NetworkUpdate(place=PLACE))
+            await networks.wait_until_applied()
+            assert not has_ticked.is_set()
             mesh = MeshViewUpdate(True, shares=(Share("tcp", 8080, 2, 1),), peers=PEERS)
             networks.take(NetworkUpdate(place=PLACE, mesh=(mesh,)))
             await asyncio.wait_for(has_ticked.wait(), 10)
@@ -105,14 +107,12 @@ def test_the_prober_starts_as_soon_as_the_first_published_port_loads_it(
     machine.run(lambda: asyncio.run(scenario()))
 
 
-def test_a_component_that_fails_to_load_is_a_node_condition_until_a_retry_succeeds(machine: Machine, paths: NodePaths):
+def test_an_unreadable_names_file_is_a_node_condition_until_a_retry_succeeds(machine: Machine, paths: NodePaths):
     async def scenario() -> None:
+        paths.names_file.mkdir(parents=True)
         async with running_network(paths) as networks:
-            with pytest.MonkeyPatch.context() as patch:
-                patch.setitem(sys.modules, OVERLAY, None)
-                networks.take(WITH_NETWORK)
-                await networks.wait_until_applied()
-                assert [OVERLAY in condition.message for condition in networks.conditions()] == [True]
+            assert [str(paths.names_file) in condition.message for condition in networks.conditions()] == [True]
+            paths.names_file.rmdir()
             networks.take(WITH_NETWORK)
             assert (await networks.join(ON_NETWORK)).address == "10.0.0.2"
             assert networks.conditions() == ()
