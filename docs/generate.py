@@ -194,6 +194,7 @@ _EXTENSIONS: Mapping[str, str] = {
     "websocket_timeout": "a route option: the idle timeout of WebSockets; the route's `timeout` is that of requests",
     "max_body_size": "a route option: the largest request body",
     "backend": "a route option: the protocol of the tasks, such as `https` or `grpc`",
+    "time_limit": "for a job: a run that lasts longer is stopped and fails",
     "stable_slots": "`ordered` or `parallel`: the slots are always 1 to N; if ordered, each waits for the one below it",
     "max_concurrent": "how many tasks of a replicated job run at once; all by default",
 }

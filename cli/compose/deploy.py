@@ -94,6 +94,7 @@ class Deployment:
     volume_policy: VolumePolicy
     autoscale: Autoscale | None
     stable_slots: StableSlots
+    time_limit_seconds: float
 
 
 def deployment_of(service: Section, warnings: Warnings) -> Deployment:
@@ -113,6 +114,7 @@ def deployment_of(service: Section, warnings: Warnings) -> Deployment:
         volume_policy=deploy.choice("volume_policy", _VOLUME_POLICIES, VolumePolicy.UNSET),
         autoscale=_autoscale(deploy, warnings),
         stable_slots=deploy.choice("stable_slots", _STABLE_SLOTS, StableSlots.UNSET),
+        time_limit_seconds=deploy.duration("time_limit", 0.0),
     )
 
 

@@ -69,6 +69,7 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
         volume_policy=deployment.volume_policy,
         autoscale=deployment.autoscale,
         stable_slots=deployment.stable_slots,
+        time_limit_seconds=deployment.time_limit_seconds,
         depends_on=dependencies_of(service, stack=context.stack, services=context.services, warnings=warnings),
         endpoint_spec=EndpointSpec(
             mode=deployment.endpoint_mode,

@@ -188,6 +188,7 @@ _SHARED: tuple[Decorator, ...] = (
             "at a time (default none)"
         ),
     ),
+    _single("--time-limit", kind=DURATION, text="Stop and fail a job's run after this long (default 0s: no limit)"),
     _single("--cron", text='Cron schedule of a job: minute hour day-of-month month day-of-week ("" removes it)'),
     _single("--cron-time-zone", text="Time zone of the schedule (default UTC)"),
     _single(

@@ -312,6 +312,7 @@ def _with_shared_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         ),
         volume_policy=spec.volume_policy if flags.get("volume_policy") is None else flags["volume_policy"],
         stable_slots=spec.stable_slots if flags.get("stable_slots") is None else flags["stable_slots"],
+        time_limit_seconds=spec.time_limit_seconds if flags.get("time_limit") is None else flags["time_limit"],
     )
 
 

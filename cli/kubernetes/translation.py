@@ -175,8 +175,8 @@ class _Stack:
     def _deploy(self, workload: Workload) -> dict[str, Value]:
         key = workload.service
         pod = self._pods[key]
-        if workload.pod_spec.has("activeDeadlineSeconds"):
-            workload.pod_spec.ignore("activeDeadlineSeconds", "tasks have no time limit")
+        if workload.pod_spec.has("activeDeadlineSeconds") and not (workload.is_job and workload.kind == "Pod"):
+            workload.pod_spec.ignore("activeDeadlineSeconds", "only a job's run has a time limit; set it on a Job")
         if workload.is_job:
             keys = job_keys(workload)
         else:

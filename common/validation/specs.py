@@ -117,6 +117,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     if spec.move_config != MoveConfig() and spec.mode.replicated is None:
         yield Problem("only replicated services are moved and rebalanced", "Remove the move configuration.")
     yield from _schedule_problems(spec)
+    yield from _time_limit_problems(spec)
     if any(not dependency.service for dependency in spec.depends_on):
         yield Problem("a dependency has no service name", "Name the service that must start first.")
     if spec.rollback_config.failure_action is FailureAction.ROLLBACK:
@@ -210,6 +211,12 @@ def _job_problems(spec: ServiceSpec) -> Iterator[Problem]:
     allowed = UpdateConfig(progress_deadline_seconds=spec.update_config.progress_deadline_seconds)
     if spec.update_config != allowed or spec.rollback_config != UpdateConfig():
         yield Problem("a job cannot have update or rollback settings", "Remove them: updating a job runs it again.")
+
+
+def _time_limit_problems(spec: ServiceSpec) -> Iterator[Problem]:
+    yield from negative_problems("time limit", spec.time_limit_seconds)
+    if spec.time_limit_seconds and not spec.mode.is_job:
+        yield Problem("only jobs can have a time limit", "Remove it, or set the mode to replicated-job or global-job.")
 
 
 def _schedule_problems(spec: ServiceSpec) -> Iterator[Problem]:

@@ -35,7 +35,8 @@ _PYSWARM_TEMPLATE_FIELDS: Final = (
     "RestartPolicy.MaxDelay",
 )
 PYSWARM_FIELDS: Final = (
-    *("Schedule", "MoveConfig", "VolumePolicy", "DependsOn", "Autoscale", "StableSlots", "EndpointSpec.Routes"),
+    *("Schedule", "MoveConfig", "VolumePolicy", "DependsOn", "Autoscale", "StableSlots", "TimeLimit"),
+    "EndpointSpec.Routes",
     *(
         f"{config}.{name}"
         for config in ("UpdateConfig", "RollbackConfig")

@@ -133,6 +133,7 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "Reboots": "a rolling reboot",
     "Route.options": "a route with options",
     "ServiceSpec.stable_slots": "stable_slots, which every StatefulSet uses,",
+    "ServiceSpec.time_limit_seconds": "a job's time limit",
     "Stack.replaced_payloads": "changing the content of a stack's secret or config in a deploy",
 }
 """User-facing descriptions of the names in SINCE that no more specific check rejects first."""

@@ -657,6 +657,8 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     autoscale: Annotated[Autoscale | None, SpecField(OPERATOR, since=3, guarded=False)] = None
     """If set, the mode's `replicas` is only the initial count."""
     stable_slots: Annotated[StableSlots, SpecField(OPERATOR, since=3)] = StableSlots.UNSET
+    time_limit_seconds: Annotated[float, SpecField(OPERATOR, since=5, label="time_limit")] = 0.0
+    """How long one run of a job may last, including its waits and retries; 0 for no limit."""
 
     @property
     def replicas_max(self) -> int | None:

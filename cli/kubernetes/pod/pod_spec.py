@@ -35,7 +35,7 @@ POD_SPEC = Fields(
         "initContainers": "`pre_start`",
         "volumes": "see Volume; a volume that no container mounts has no effect",
         "restartPolicy": "`deploy.restart_policy`",
-        "activeDeadlineSeconds": "see the workload",
+        "activeDeadlineSeconds": "`deploy.time_limit` of a Pod that is a job; otherwise ignored, with a warning",
         "terminationGracePeriodSeconds": "`stop_grace_period`; 30 s by default",
         "serviceAccountName": "refused if the account is bound to a role",
         "serviceAccount": "as `serviceAccountName`",

@@ -18,9 +18,11 @@ _WEIGHT_ANNOTATION = "helm.sh/hook-weight"
 
 
 def job_keys(workload: Workload) -> dict[str, Value]:
+    deadline = workload.job_spec.optional_integer("activeDeadlineSeconds", minimum=1)
+    time_limit = None if deadline is None else seconds(deadline)
     if workload.kind == "Pod":
         condition = "none" if workload.restart_policy == "Never" else "on-failure"
-        return {"mode": "replicated-job", "restart_policy": {"condition": condition}}
+        return {"mode": "replicated-job", "restart_policy": {"condition": condition}, "time_limit": time_limit}
     job = workload.job_spec
     concurrent, retries = job.integer("parallelism", 1), job.integer("backoffLimit", _BACKOFF_LIMIT)
     if concurrent > 1 and not job.has("completions"):
@@ -32,6 +34,7 @@ def job_keys(workload: Workload) -> dict[str, Value]:
         # For a restart policy, 0 attempts means no limit.
         "restart_policy": {"condition": "on-failure", "max_attempts": retries} if retries else {"condition": "none"},
         "schedule": _schedule(workload.spec) if workload.kind == "CronJob" else None,
+        "time_limit": time_limit,
     }
 
 

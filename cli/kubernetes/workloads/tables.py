@@ -97,11 +97,11 @@ JOB_SPEC = Fields(
         "completions": "`deploy.replicas`; without it, `parallelism` tasks run once each",
         "parallelism": "`deploy.max_concurrent`",
         "backoffLimit": "`max_attempts` of `deploy.restart_policy`, for each completion",
+        "activeDeadlineSeconds": "`deploy.time_limit`",
         "suspend": "a suspended Job is left out, with a warning",
     },
     without_effect=("selector", "manualSelector", "podReplacementPolicy"),
     warned={
-        "activeDeadlineSeconds": "jobs have no time limit",
         "ttlSecondsAfterFinished": "a finished job stays until you remove it",
         "podFailurePolicy": "every failure is retried, up to backoffLimit",
     },

@@ -73,6 +73,7 @@ def service_fields(service: Service, *, now: float, replicas: int | None = None)
         ("Volume Policy", "" if spec.volume_policy is VolumePolicy.UNSET else spec.volume_policy.name.lower()),
         ("Depends On", [f"{item.service} ({item.condition.name.lower()})" for item in spec.depends_on]),
         ("Stable Slots", spec.stable_slots.name.lower() if spec.stable_slots else ""),
+        ("Time Limit", format_duration(spec.time_limit_seconds) if spec.time_limit_seconds else ""),
         ("FS Group", template.fs_group),
         ("Main Container", container_names(template)[0] if template.companions else ""),
         ("ContainerSpec", _container_fields(container)),

@@ -108,6 +108,8 @@ def spec_json(spec: ServiceSpec) -> Json:
         result["VolumePolicy"] = spec.volume_policy.name.lower()
     if spec.stable_slots:
         result["StableSlots"] = spec.stable_slots.name.lower()
+    if spec.time_limit_seconds:
+        result["TimeLimit"] = nanoseconds(spec.time_limit_seconds)
     if spec.depends_on:
         result["DependsOn"] = {
             item.service: {"Condition": item.condition.name.lower(), "Required": not item.is_optional}

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 from msgspec import Struct
 
-from pyswarm.manager.core.orchestrator.jobs import effective_restart_policy
+from pyswarm.manager.core.orchestrator.jobs import effective_restart_policy, has_timed_out, timeout_reason
 from pyswarm.manager.core.orchestrator.restart import RestartDecision, restart_after_exit, restart_after_node_loss
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
 from pyswarm.manager.core.tasks.conditions import was_withdrawn
@@ -53,6 +53,9 @@ def _explain_slot(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot
     last, name = slot.newest, service.spec.name
     if service.spec.mode.is_job and any(task.state is TaskState.COMPLETE for task in slot.tasks):
         return None
+    if has_timed_out(service):
+        remedy = f"Find out why it took so long with `pyswarm service logs {name}`, or raise its `--time-limit`."
+        return EmptySlot(str(timeout_reason(service)), remedy=remedy, is_final=True)
     if last.spec_version != service.spec_version and not service.spec.mode.is_job:
         if service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
             remedy = f"Resume the update: `pyswarm service update --resume {name}`."

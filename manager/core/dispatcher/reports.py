@@ -72,6 +72,9 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             status = replace(status, discarded_files=_storable_files(snapshot, status.discarded_files))
         if status.reason is not None:
             status = replace(status, reason=storable(snapshot, _bounded(status.reason)))
+        if status.state is TaskState.SHUTDOWN and task.stop_reason and task.stop_reason.code == ReasonCode.TIME_LIMIT:
+            # The agent knows only that it was told to stop the task.
+            status = replace(status, state=TaskState.FAILED, err=task.stop_why)
         if not may_change(task.state, status.state, Actor.AGENT):
             continue
         if status.state == task.state and _same_except_timestamp(status, task.status):

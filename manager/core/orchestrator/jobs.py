@@ -5,6 +5,7 @@ A job runs to completion: a replicated job until each of its `total_completions`
 iteration, and only that iteration's tasks count. A failed task is retried according to the restart policy ("any" means
 on-failure here). A task whose node is lost or drained is run elsewhere at once, which does not count as an attempt.
 A task that is stopped for a move or a restore of its volumes runs again afterwards, whatever the restart policy.
+A run that outlasts its time limit fails, and its tasks are stopped.
 Slots are numbered from 1. Long-running services are handled in reconcile.py.
 """
 
@@ -14,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.common.values.units import format_duration
 from pyswarm.manager.core.health.counts import completed_slots
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_after_node_loss
@@ -28,6 +30,7 @@ from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import Availability, JobState, NodeState, RestartCondition, TaskState
 
@@ -60,6 +63,38 @@ def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: N
 
 def plan_run(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], *, now: float, new_id: NewId) -> RunPlan:
     """Return the changes for the service's current run. Tasks of other runs among `tasks` are shut down."""
+    if has_timed_out(service):
+        return _plan_timeout(snapshot, service, tasks, service.job_status)
+    plan, limit_seconds = _plan_slots(snapshot, service, tasks, now, new_id), service.spec.time_limit_seconds
+    if not limit_seconds or plan.status.state is not JobState.RUNNING:
+        return plan
+    if now < (deadline := plan.status.started_at + limit_seconds):
+        return replace(plan, recheck_at=min(deadline, plan.recheck_at or deadline))
+    failed = replace(plan.status, state=JobState.FAILED, ended_at=now, message=str(timeout_reason(service)))
+    return _plan_timeout(snapshot, service, tasks, failed)
+
+
+def has_timed_out(service: Service) -> bool:
+    """Whether the current run has failed after its time limit. It gets no further tasks."""
+    run, limit_seconds = service.job_status, service.spec.time_limit_seconds
+    return run.state is JobState.FAILED and limit_seconds > 0 and run.ended_at >= run.started_at + limit_seconds
+
+
+def timeout_reason(service: Service) -> StateReason:
+    return ReasonCode.TIME_LIMIT.of(limit=format_duration(service.spec.time_limit_seconds))
+
+
+def _plan_timeout(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], status: JobStatus) -> RunPlan:
+    reason = timeout_reason(service)
+    changes = tuple(
+        Update(with_desired_state(task, TaskState.SHUTDOWN, str(reason), storable(snapshot, reason)))
+        for _, task in sorted(tasks.items())
+        if task.is_wanted and task.state is not TaskState.COMPLETE
+    )
+    return RunPlan(changes, status, None, f"job {service.spec.name}, run {status.iteration}: {reason}")
+
+
+def _plan_slots(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], now: float, new_id: NewId) -> RunPlan:
     conditions = ConditionPolicy(snapshot, service, now=now)
     reconciled = {id: _reconciled_task(snapshot, service, task, conditions) for id, task in tasks.items()}
     changes: list[Change] = [Update(task) for id, task in sorted(reconciled.items()) if task != tasks[id]]
@@ -201,6 +236,8 @@ def _status(service: Service, incomplete: Sequence[_TaskRequest | None], now: fl
     started = status.started_at or now
     abandoned = [request for request in incomplete if request is not None and request.not_before is None]
     if len(abandoned) < len(incomplete):
+        if status.ended_at and service.spec.time_limit_seconds:
+            started = now  # a global job runs again for a node that has joined
         return replace(status, state=JobState.RUNNING, started_at=started, ended_at=0.0, message="")
     state = JobState.FAILED if abandoned else JobState.COMPLETE
     message = abandoned[0].why if abandoned else "job complete"

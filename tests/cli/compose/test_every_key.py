@@ -139,6 +139,7 @@ def test_the_tested_keys_are_the_known_keys() -> None:
         "volume_policy",
         "autoscale",
         "stable_slots",
+        "time_limit",
         "max_concurrent",
     }
     assert DEPLOY_CARRIED_OUT.keys() == compose_only

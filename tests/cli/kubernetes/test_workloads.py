@@ -151,6 +151,11 @@ def test_jobs_keep_their_counts() -> None:
     assert "Job/later is left out" in warnings_of(a_workload(), a_workload("Job", "later", suspend=True))
 
 
+def test_a_jobs_deadline_is_its_time_limit() -> None:
+    assert services_of(a_workload("Job", activeDeadlineSeconds=90))["web"].time_limit_seconds == 90
+    assert services_of(a_workload("Job"))["web"].time_limit_seconds == 0
+
+
 def test_cron_jobs_keep_their_schedules() -> None:
     default = services_of(a_workload("CronJob", schedule="CRON_TZ=Europe/Berlin 0 3 ? * 1"))["web"].schedule
     assert default == CronSchedule("0 3 * * 1", "Europe/Berlin", Concurrency.ALLOW, 86400)

@@ -44,6 +44,16 @@ def test_a_scheduled_job_is_created_without_running_and_shows_its_next_run(pyswa
     assert listed == "replicated job 0/0 (0/1 completed)\n"
 
 
+def test_a_time_limit_is_shown_kept_and_removed(pyswarm: Any, manager: LiveManager):
+    manager.upgrade()
+    create(pyswarm, "--time-limit", "30m")
+    pyswarm.ok("service", "update", "--detach", "--cron-keep-failed", "2", "backup")
+    assert "Time Limit:         30m\n" in pyswarm.ok("service", "inspect", "--pretty", "backup")
+    assert pyswarm.ok("service", "inspect", "--format", "{{.Spec.TimeLimit}}", "backup") == "1800000000000\n"
+    pyswarm.ok("service", "update", "--detach", "--time-limit", "0s", "backup")
+    assert backup(manager).spec.time_limit_seconds == 0
+
+
 def test_a_forced_update_runs_it_now_and_inspect_shows_the_result(pyswarm: Any, manager: LiveManager):
     create(pyswarm)
     for _ in range(2):
