@@ -7,7 +7,7 @@ The row is part of the protocol: any new metric needs its own field in `NodeSamp
 import struct
 import sys
 from array import array
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -47,6 +47,9 @@ ROW_WIDTH: Final = len(TaskRow._fields)
 _ROW: Final = struct.Struct(f"<{ROW_WIDTH}f")
 ROW_BYTES: Final = _ROW.size
 
+RESTARTING_CONTAINERS_MAX: Final = 10
+_NAME_MAX: Final = 128
+
 METRIC_MAX: Final = float(2**44)
 _VALID_HIGH_BYTES: Final = bytes(range(0x56))
 """The last byte of a float holds its sign and most of its exponent. These bytes cover the range [0, 2**45)."""
@@ -57,14 +60,32 @@ def sample_period_seconds(heartbeat_period_seconds: float) -> float:
     return max(_PERIOD_SECONDS_MIN, heartbeat_period_seconds)
 
 
-def pack_sample(machine: pb.MachineUsage, *, mean_cpu_cores: float, rows: Mapping[str, TaskRow]) -> bytes:
+def pack_sample(
+    machine: pb.MachineUsage,
+    *,
+    mean_cpu_cores: float,
+    rows: Mapping[str, TaskRow],
+    restarting_containers: Sequence[pb.RestartingContainer] = (),
+) -> bytes:
     """Return a serialized `NodeSample`. `rows` are by task id."""
     task_ids = list(islice(rows, SAMPLE_TASKS_MAX))
     packed = b"".join([_ROW.pack(*[min(max(0.0, value), METRIC_MAX) for value in rows[id]]) for id in task_ids])
     sample = pb.NodeSample(
-        machine=machine, mean_cpu_cores=mean_cpu_cores, task_ids=" ".join(task_ids), task_rows=packed
+        machine=machine,
+        mean_cpu_cores=mean_cpu_cores,
+        task_ids=" ".join(task_ids),
+        task_rows=packed,
+        restarting_containers=bounded_containers(restarting_containers),
     )
     return sample.SerializeToString()
+
+
+def bounded_containers(containers: Sequence[pb.RestartingContainer]) -> tuple[pb.RestartingContainer, ...]:
+    """Return copies of the first few, with names of a bounded length and without unknown fields."""
+    return tuple(
+        pb.RestartingContainer(name=each.name[:_NAME_MAX], restart_count=each.restart_count, exit_code=each.exit_code)
+        for each in containers[:RESTARTING_CONTAINERS_MAX]
+    )
 
 
 def are_valid_rows(packed: bytes) -> bool:

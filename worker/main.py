@@ -114,7 +114,7 @@ class WorkerDaemon:
         self, node: NodeRecord | None, standalone: StandaloneSubsystem, tasks: asyncio.TaskGroup
     ) -> None:
         if node is not None and self._member is None:
-            member = await create_member(self._paths, node, self._settings, self._runtime, standalone.networks)
+            member = await create_member(self._paths, node, self._settings, self._runtime, standalone)
             gc.freeze()
             self._member = (member, tasks.create_task(member.run(), name="member"))
 

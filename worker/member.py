@@ -7,6 +7,7 @@ changes, image peers, volume jobs, usage samples and relayed streams. The connec
 
 import asyncio
 import signal
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from pyswarm.common import log as logging
@@ -23,6 +24,7 @@ from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import POOL_FILE, NodePaths
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
+from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.describe import declared_node_of, describe_node
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
@@ -43,7 +45,7 @@ from pyswarm.worker.peer_listener import PeerListener
 from pyswarm.worker.reboots.runner import RebootRunner
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.secrets.files import SecretFiles
-from pyswarm.worker.standalone.networks.provider import NetworkProvider
+from pyswarm.worker.standalone.subsystem import StandaloneSubsystem
 from pyswarm.worker.volumes.kept import KeptVolumes
 from pyswarm.worker.volumes.node_jobs import NodeVolumeJobs
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
@@ -55,13 +57,22 @@ LEAVE_GROUP_SECONDS = 15.0
 
 
 async def create_member(
-    paths: NodePaths, node: NodeRecord, settings: NodeSettings, runtime: RuntimeClient, networks: NetworkProvider
+    paths: NodePaths, node: NodeRecord, settings: NodeSettings, runtime: RuntimeClient, standalone: StandaloneSubsystem
 ) -> "NativeMember":
     """Return this node's cluster components, ready to run."""
     data_path = _detect_data_path(paths, node)
     pool = manager_pool(paths, node)
-    network = await networks.enter_cluster(data_path, pool)
-    return NativeMember(paths, node, settings, runtime=runtime, data_path=data_path, pool=pool, network=network)
+    network = await standalone.networks.enter_cluster(data_path, pool)
+    return NativeMember(
+        paths,
+        node,
+        settings,
+        runtime=runtime,
+        data_path=data_path,
+        pool=pool,
+        network=network,
+        restarting_containers=standalone.restarting_containers,
+    )
 
 
 def _detect_data_path(paths: NodePaths, node: NodeRecord) -> DataPath:
@@ -83,6 +94,7 @@ class NativeMember:
         data_path: DataPath,
         pool: ManagerPool,
         network: Networks,
+        restarting_containers: Callable[[], Sequence[RestartingContainer]],
     ) -> None:
         self._paths = paths
         self._node = node
@@ -142,6 +154,7 @@ class NativeMember:
             get_stats=runtime.stats,
             data_directory=paths.runtime,
             heartbeat_period_seconds=lambda: self._member.heartbeat_period_seconds,
+            restarting_containers=restarting_containers,
         )
         self._relay = RelayDialer(
             paths.certificates,

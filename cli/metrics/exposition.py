@@ -149,6 +149,8 @@ def _add_cluster(series: _Series, cluster: metrics_pb2.ClusterMetrics) -> None:
             series.add("service_rollback_timestamp_seconds", service.rolled_back_at, *labels)
         if service.HasField("is_cron_run_failed"):
             series.add("service_cron_run_failed", service.is_cron_run_failed, *labels)
+        if service.HasField("cron_run_overdue_at"):
+            series.add("service_cron_run_overdue_timestamp_seconds", service.cron_run_overdue_at, *labels)
         if service.HasField("is_autoscale_at_max"):
             series.add("service_autoscale_at_max", service.is_autoscale_at_max, *labels)
         if service.HasField("job_succeeded_at"):
@@ -263,6 +265,8 @@ def _add_node_usage(series: _Series, node: usage_pb2.NodeUsage) -> None:
     if node.HasField("usage"):
         series.add("node_cpu_cores", machine.cpu_cores, *labels, "used")
         series.add("node_memory_bytes", machine.memory_bytes, *labels, "used")
+    for name in {container.name for container in node.restarting_containers}:
+        series.add("container_restarting", 1, *labels, name)
     if machine.HasField("disk"):
         series.add("node_disk_bytes", machine.disk.used_bytes, *labels, "used")
         series.add("node_disk_bytes", machine.disk.total_bytes, *labels, "total")

@@ -67,6 +67,8 @@ class AlertWorld:
         """The fast and the slow ones of m1."""
         self.leader_change_times: list[float] = []
         self.ca_problem = ""
+        self.restarting_containers: dict[str, tuple[usage_pb2.RestartingContainer, ...]] = {}
+        self.unsampled: set[str] = set()
         self.follower_failures: dict[str, int] = {}
         self._supervised = ExitStack()
         self.proxy_responses: dict[str, bytes] = {}
@@ -189,7 +191,10 @@ class AlertWorld:
             )
         )
         usage = usage_pb2.GetUsageResponse(
-            nodes=[{"node_id": id, "usage": node.machine} for id, node in (await self._usage()).nodes.items()],
+            nodes=[
+                {"node_id": id, "usage": node.machine, "restarting_containers": node.restarting_containers}
+                for id, node in (await self._usage()).nodes.items()
+            ],
             services=[{"service_id": "web", "oom_kills_total": self.survived_oom_kills["web"]}],
         )
         request = volumes_pb2.ListManagedVolumesRequest()
@@ -218,7 +223,11 @@ class AlertWorld:
     async def _usage(self) -> SimpleNamespace:
         disks = {id: {"used_bytes": percent, "total_bytes": 100} for id, percent in self.disk_percent.items()}
         machines = {id: usage_pb2.MachineUsage(disk=disk) for id, disk in disks.items()}
-        return SimpleNamespace(nodes={id: NodeSummary(machine, 0, 0.0, 0, 0, 0) for id, machine in machines.items()})
+        nodes = {
+            id: NodeSummary(machine, 0, 0.0, 0, 0, 0, self.restarting_containers.get(id, ()))
+            for id, machine in machines.items()
+        }
+        return SimpleNamespace(nodes=nodes | dict.fromkeys(self.unsampled, NodeSummary(None, 1, 0.0, 0, 0, 0)))
 
     async def _raft_status(self) -> raft_pb2.RaftStatusResponse:
         if self.manager_error is not None:

@@ -17,6 +17,7 @@ from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.worker.runtime.client import CREATE_SECONDS, RuntimeClient
 from pyswarm.worker.standalone.networks.provider import NetworkProvider
 
@@ -74,6 +75,9 @@ class StandaloneSubsystem:
             self._is_ending = True
             self._paths.worker_socket.unlink(missing_ok=True)
             await server.stop(None)
+
+    def restarting_containers(self) -> list[RestartingContainer]:
+        return [] if self._components is None else self._components.table.restarting()
 
     async def end_containers(self) -> None:
         """Stop every container gracefully, for machine shutdown."""

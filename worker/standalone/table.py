@@ -1,6 +1,7 @@
 """The index of this node's standalone containers by id and name, backed by the journal."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -14,8 +15,10 @@ from pyswarm.common.rules.reference_resolution import (
 )
 from pyswarm.proto.errors import DISK_FULL_REMEDY, AlreadyExists, NotFound, ResourceExhausted
 from pyswarm.proto.model.standalone import StandaloneSpec
+from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.worker.standalone.journal import ContainerRecord, Journal
 from pyswarm.worker.standalone.lifecycle import LifecycleState, ObservedState, Phase, has_policy
+from pyswarm.worker.standalone.restart_loops import keeps_restarting, restart_times
 
 log = get_logger(__name__)
 
@@ -45,6 +48,9 @@ class Entry:
     is_started_by_policy: bool = False
     """A start by the restart policy is in progress."""
     pending_restarts: int = 0
+    restart_times: tuple[float, ...] = ()
+    """When its policy last restarted it, on the monotonic clock (restart_loops.py)."""
+    last_exit_code: int = 0
     change_done: asyncio.Event | None = None
     """Exists while the container is being created or its spec is being changed: see `changing`."""
     timer: asyncio.TimerHandle | None = None
@@ -97,6 +103,19 @@ class Table:
 
     def __iter__(self) -> Iterator[Entry]:
         return iter([entry for entry in self.by_id.values() if entry.is_created])
+
+    def restarting(self) -> list[RestartingContainer]:
+        """Return the containers that keep restarting, by name."""
+        now = time.monotonic()
+        entries = (entry for entry in self if keeps_restarting(entry.state, entry.restart_times, now=now))
+        return [
+            RestartingContainer(
+                name=entry.spec.name,
+                restart_count=entry.state.restart_count,
+                exit_code=entry.last_exit_code or entry.observed.exit_code,
+            )
+            for entry in sorted(entries, key=lambda entry: entry.spec.name)
+        ]
 
     def find(self, container: str) -> Entry:
         """Return the container with this id, else with this name, else with this id prefix."""
@@ -157,6 +176,11 @@ class Table:
     def set_state(self, entry: Entry, state: LifecycleState) -> None:
         """Set a container's state even if the write fails: on a full disk it must still be stopped and removed."""
         if state != entry.state:
+            if state.restart_count > entry.state.restart_count:
+                entry.last_exit_code = entry.observed.exit_code
+            entry.restart_times = restart_times(
+                entry.restart_times, entry.state, state, exit_code=entry.last_exit_code, now=time.monotonic()
+            )
             entry.record = replace(entry.record, state=state)
             try:
                 self._journal.write(entry.record)

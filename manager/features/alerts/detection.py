@@ -30,6 +30,7 @@ from pyswarm.manager.features.alerts.predicates.findings import (
 )
 from pyswarm.manager.features.alerts.predicates.routes import proxies_to_ask, request_counters, route_alerts
 from pyswarm.manager.features.alerts.predicates.services import service_alerts
+from pyswarm.manager.features.alerts.predicates.stuck import overdue_run_alerts, restarting_container_alerts
 from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.alerts.sources import AlertSources
 from pyswarm.manager.features.metrics.figures import fill_cluster_metrics
@@ -54,11 +55,12 @@ _MANAGER_RULES: Final = _rules("ManagerDown", "SlowFsync")
 _VOLUME_RULES: Final = _rules("Volume", "ClusterBackup", "BackupTarget")
 _ROUTE_RULES: Final = _rules("Proxy", "Route")
 _NODE_RULES: Final = _rules("Node", "Disk")
-_SERVICE_RULES: Final = _rules("Replicas", "Port", "Tasks", "OutOfMemory", "Update", "Cron", "Autoscaler")
-_METRIC_RULES: Final = _NODE_RULES + _SERVICE_RULES + _rules("RootCA", "LeaderChanges")
+_SERVICE_RULES: Final = _rules("Replicas", "Port", "Tasks", "OutOfMemory", "Update", "CronRunFailed", "Autoscaler")
+_METRIC_RULES: Final = _NODE_RULES + _SERVICE_RULES + _rules("RootCA", "LeaderChanges", "Container")
 
 SNAPSHOT_RULES: Final[tuple[tuple[str, tuple[str, ...], Callable[[Snapshot, float], Findings]], ...]] = (
     ("the reboots", _rules("Reboot"), reboot_alerts),
+    ("the scheduled jobs", _rules("CronRunOverdue"), overdue_run_alerts),
     ("the floating address", _rules("FloatingAddress"), floating_address_alerts),
 )
 """Further sources, their rules, and predicates that need only the store and the time. They run on the event loop."""
@@ -170,6 +172,11 @@ class Detector:
         failures, oom_kills = self._failures, self._oom_kills
         return chain(
             _isolated("the nodes", _NODE_RULES, lambda: cluster.node_alerts(snapshot, metrics, usage.nodes, now=now)),
+            _isolated(
+                "the containers",
+                _rules("Container"),
+                lambda: restarting_container_alerts(snapshot, usage.nodes, firing),
+            ),
             _isolated("the root CA", _rules("RootCA"), lambda: cluster.root_ca_alerts(snapshot, metrics, now=now)),
             _isolated(
                 "the leader changes",

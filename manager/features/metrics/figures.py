@@ -12,6 +12,7 @@ from typing import Final
 from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.core.health.counts import service_counts
+from pyswarm.manager.features.metrics.cron_runs import overdue_run
 from pyswarm.manager.features.metrics.outcomes import Outcomes
 from pyswarm.manager.features.usage.summary import Steps
 from pyswarm.manager.store.snapshot import Snapshot
@@ -95,6 +96,7 @@ def _service_row(
         tasks_not_serving=problem.not_serving if problem else 0,
         port_problem=problem.text if problem else "",
         rolled_back_at=_rolled_back_at(service),
+        cron_run_overdue_at=overdue.at if (overdue := overdue_run(service)) else None,
         is_cron_run_failed=_is_cron_run_failed(service),
     )
 

@@ -171,6 +171,7 @@ class UsageQuery:
                 memory_total_bytes=max(0, capacity.memory_bytes),
                 memory_reserved_bytes=min(summary.reserved_memory_bytes, _COUNT_MAX),
                 running_tasks=summary.running_tasks if visible_tasks is None else visible_tasks[node.id],
+                restarting_containers=summary.restarting_containers if self._rights.scope is None else (),
             )
             yield
 

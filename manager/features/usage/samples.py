@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from pyswarm.common.rules.agent_features import USAGE_SAMPLES
-from pyswarm.common.usage_rows import METRIC_MAX, ROW_BYTES, are_valid_rows
+from pyswarm.common.usage_rows import METRIC_MAX, ROW_BYTES, are_valid_rows, bounded_containers
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import usage_pb2 as pb
@@ -43,6 +43,7 @@ class Sample(NamedTuple):
     mean_cpu_cores: float
     offsets: dict[str, int]
     rows: bytes
+    restarting_containers: tuple[pb.RestartingContainer, ...] = ()
 
 
 def is_usable(node: Node, received: ReceivedSample, moment: EvaluationTime) -> bool:
@@ -74,7 +75,9 @@ def decode_sample(packed: bytes) -> Sample | None:
     machine.DiscardUnknownFields()
     machine_copy = pb.MachineUsage.FromString(machine.SerializeToString())
     offsets = dict(zip(task_ids.split(" "), range(0, len(rows), ROW_BYTES), strict=False))
-    return Sample(machine_copy, message.mean_cpu_cores, offsets, rows)
+    return Sample(
+        machine_copy, message.mean_cpu_cores, offsets, rows, bounded_containers(message.restarting_containers)
+    )
 
 
 def why_node_is_missing(

@@ -62,6 +62,7 @@ class NodeSummary(NamedTuple):
     running_tasks: int
     reserved_nano_cpus: int
     reserved_memory_bytes: int
+    restarting_containers: tuple[pb.RestartingContainer, ...] = ()
 
 
 @dataclass(slots=True)
@@ -103,7 +104,9 @@ def _add_node(summary: Summary, snapshot: Snapshot, node: Node, received: Receiv
     if sample is None:
         summary.nodes[node.id] = NodeSummary(None, why_node_is_missing(node, received, summary.moment), 0.0, *counts)
     else:
-        summary.nodes[node.id] = NodeSummary(sample.machine, pb.MISSING_REASON_NONE, sample.mean_cpu_cores, *counts)
+        summary.nodes[node.id] = NodeSummary(
+            sample.machine, pb.MISSING_REASON_NONE, sample.mean_cpu_cores, *counts, sample.restarting_containers
+        )
 
 
 def _add_tasks(

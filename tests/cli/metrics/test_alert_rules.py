@@ -37,6 +37,8 @@ HEALTHY = {
     f"pyswarm_service_update_paused{{{SERVICE}}}": "0+0",
     f"pyswarm_service_rollback_timestamp_seconds{{{SERVICE}}}": f"-{DAY // 2}+0",
     f"pyswarm_service_cron_run_failed{{{SERVICE}}}": "1x20 0+0",
+    f"pyswarm_service_cron_run_overdue_timestamp_seconds{{{SERVICE}}}": "3600+0",
+    f'pyswarm_container_restarting{{{NODE}, container="db"}}': "1x20 0+0",
     f"pyswarm_service_autoscale_at_max{{{SERVICE}}}": "0x20 1+0",
     # Less than 7 days are left, but renewal is not due yet.
     "pyswarm_certificate_lifetime_seconds{}": f"{DAY}+0",
@@ -88,6 +90,8 @@ FAULTS = {
     "PyswarmUpdatePaused": {"pyswarm_service_update_paused": "1+0"},
     "PyswarmUpdateRolledBack": {"pyswarm_service_rollback_timestamp": "60+0"},
     "PyswarmCronRunFailed": {"pyswarm_service_cron_run_failed": "1+0"},
+    "PyswarmCronRunOverdue": {"pyswarm_service_cron_run_overdue": "600+0"},
+    "PyswarmContainerRestarting": {"pyswarm_container_restarting": "1+0"},
     "PyswarmAutoscalerAtMaximum": {"pyswarm_service_autoscale_at_max": "1+0"},
     "PyswarmNodeCertificateExpiring": {"pyswarm_certificate_lifetime": f"{90 * DAY}+0"},
     "PyswarmRootCAExpiring": {"pyswarm_root_ca_expiry": f"{6 * DAY}+0"},

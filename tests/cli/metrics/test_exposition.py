@@ -29,9 +29,14 @@ def full_readings(**changes: object) -> Readings:
     member = {"member": {"node_id": "n1"}, "lag": 0, "report": {"role": raft_pb2.LEADER, "has_quorum": True}}
     usage = {"cpu_cores": 0.5, "memory_bytes": 10, "network": {}}
     task = {"service_name": "shop_web", "stack": "shop", "slot": 1, "usage": usage}
-    node = {"hostname": HOSTNAME, "cpu_total_cores": 2, "memory_total_bytes": 8}
+    node = {
+        "hostname": HOSTNAME,
+        "cpu_total_cores": 2,
+        "memory_total_bytes": 8,
+        "restarting_containers": [{"name": "db"}],
+    }
     service = {"id": "s1", "oom_killed_tasks": 1, "is_autoscale_at_max": False, "job_succeeded_at": 5, **SERVICE}
-    service |= {"rolled_back_at": 5, "is_cron_run_failed": False}
+    service |= {"rolled_back_at": 5, "is_cron_run_failed": False, "cron_run_overdue_at": 5}
     parts = {
         "raft": raft_pb2.RaftStatusResponse(group={"standings": [member]}, hostnames={"n1": HOSTNAME}),
         "managers": metrics_pb2.ListManagerMetricsResponse(managers=[manager]),

@@ -50,7 +50,9 @@ class UsageSampler:
         get_stats: GetStats,
         data_directory: Path,
         heartbeat_period_seconds: Callable[[], float],
+        restarting_containers: Callable[[], Sequence[usage_pb2.RestartingContainer]] = tuple,
     ) -> None:
+        self._restarting_containers = restarting_containers
         self._containers = containers
         self._get_stats = get_stats
         self._data_directory = data_directory
@@ -85,7 +87,12 @@ class UsageSampler:
         if len(self._machine) < 2:
             return b""
         mean_cpu_cores = cpu_cores(self._machine[0], self._machine[-1])
-        return pack_sample(machine_usage(self._machine, disk), mean_cpu_cores=mean_cpu_cores, rows=rows)
+        return pack_sample(
+            machine_usage(self._machine, disk),
+            mean_cpu_cores=mean_cpu_cores,
+            rows=rows,
+            restarting_containers=self._restarting_containers(),
+        )
 
     async def _sample_tasks(self) -> dict[str, TaskRow]:
         containers = self._containers()

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from lib.alert_world import DAY, START, AlertWorld, root_ca
-from lib.builders import a_service
+from lib.builders import a_service, a_task
 from lib.route_api import routed
 from msgspec.structs import replace
 
@@ -31,6 +31,7 @@ from pyswarm.proto.model.volumes import (
     ManagedVolume,
     VolumeCopy,
 )
+from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.proto.v1.volume_jobs_pb2 import PoolReport
 
 MINUTES, INTERVAL_MINUTES = 32, 2
@@ -85,6 +86,12 @@ def run_cron(world: AlertWorld, *states: JobState, suspended: bool = False) -> N
     job = a_service("job", job=ReplicatedJob(), schedule=CronSchedule("* * * * *", suspended=suspended))
     *runs, last = (JobStatus(number, state, ended_at=START) for number, state in enumerate(states, 1))
     world.put(replace(job, runs=tuple(runs), job_status=last))
+
+
+def hang_cron(world: AlertWorld) -> None:
+    job = a_service("job", job=ReplicatedJob(), schedule=CronSchedule("* * * * *"))
+    task = replace(a_task("run", service=job, node="w1"), job_iteration=1)
+    world.put(replace(job, job_status=JobStatus(1, JobState.RUNNING, world.now)), task)
 
 
 def back_up(world: AlertWorld, *, error: str = "", days_ago: int = 0, **of_target: Any) -> None:
@@ -151,6 +158,9 @@ SCENARIOS: list[tuple[str, Step]] = [
     ("CronRunFailed", at((0,), lambda world: run_cron(world, JobState.COMPLETE, JobState.FAILED))),
     ("", at((0,), lambda world: run_cron(world, JobState.FAILED, JobState.COMPLETE))),
     ("", at((0,), lambda world: run_cron(world, JobState.FAILED, suspended=True))),
+    ("", at((26,), hang_cron)),
+    ("CronRunOverdue", at((0,), hang_cron)),
+    ("ContainerRestarting", at((0,), lambda w: w.restarting_containers.update(w1=(RestartingContainer(name="db"),)))),
     ("", at((0,), lambda world: autoscale(world, maximum=2))),
     ("AutoscalerAtMaximum", at((0,), lambda world: autoscale(world, maximum=1))),
     ("", at((0,), back_up)),
