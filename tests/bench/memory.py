@@ -1,17 +1,18 @@
 """Benchmark the memory of a node's daemons against Debian's Docker Swarm: a manager and a worker of each.
 
-    python tests/bench/memory.py [--rest SECONDS]
+    python tests/bench/memory.py [--tasks 20] [--rest SECONDS]
 
-Measures idle nodes, and then nodes that each run one task on an overlay network. By then pyswarm's nodes have pulled
-the image from a registry; Docker imports it from a file. Every process of a node counts, except the containers' own and
-the lab's stand-in for systemd.
+Each cluster runs the same tasks, half of them on each node, on an overlay network behind an HTTPS route, and answers
+the same requests. Docker has no routes, so it runs the same HAProxy on each node as a global service. pyswarm's nodes
+pull the images from a registry; Docker imports them from files. On both sides the proxy counts, and so does every other
+process of a node, such as Docker's shims. The tasks' own processes and the lab's stand-in for systemd do not.
 
 The kernel's PSS divides a page among all processes of this machine that map it, so a second node or any other Python
 program makes a node look smaller. The main figure is therefore the PSS that a node would have alone on a machine: each
 physical page (/proc/PID/pagemap) is divided among that node's processes only. The kernel's PSS is printed next to it,
 and so is the anonymous part, which the kernel cannot evict without swap.
 
-Prints a table, and as its last line one JSON object.
+Prints tables, and as its last line one JSON object. The exit status is 1 unless pyswarm takes less by both methods.
 """
 
 import argparse
@@ -19,6 +20,7 @@ import json
 import mmap
 import os
 import re
+import subprocess
 import sys
 import tempfile
 import time
@@ -33,15 +35,42 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 sys.path.insert(0, str(Path(__file__).parent))
 
 from lib import talker
+from lib.docker_swarm import ADDRESSES
+from lib.haproxy import self_signed
+from lib.route_lab import RouteLab
 from network import HOSTS, PyswarmCluster
-from network_peer import Peer
+from network_peer import IMAGE, Peer
+
+from pyswarm.deploy.lab.images import proxy_image
 
 ROLES = ("manager", "worker")
+TASKS = 20
+HOST = "shop.test"
+REQUESTS = 200
+"""Sent to each node."""
+
+DOCKER_PROXY_CONFIG = """\
+global
+    maxconn 400
+resolvers docker
+    nameserver docker 127.0.0.11:53
+    accepted_payload_size 8192
+defaults
+    mode http
+    timeout connect 5s
+    timeout client 1m
+    timeout server 1m
+frontend https
+    bind :443 ssl crt /run/secrets/tls
+    default_backend web
+backend web
+    server-template web {tasks} tasks.web:80 resolvers docker init-addr none
+"""
 
 REST_SECONDS = 20
 """After this idle time, daemons have returned freed memory to the system."""
 
-_KEY_SUFFIXES = ("", "_anonymous", "_kernel_pss")
+_METHODS = ("pss_alone", "anonymous", "kernel_pss")
 _PAGES_PER_MIB = 2**20 / mmap.PAGESIZE
 _ENTRY_BYTES = 8
 _PRESENT = 1 << 63
@@ -61,18 +90,18 @@ class ProcessPages:
 
 
 def read_node(first_pid: int, *, counts_first: bool) -> list[ProcessPages]:
-    """Read every process in the pid namespace of `first_pid`. Containers have namespaces of their own."""
+    """Read the proxy, and every process in the pid namespace of `first_pid`. Containers have their own namespaces."""
     namespace = Path(f"/proc/{first_pid}/ns/pid").readlink()
     processes = []
     pids = [first_pid]
     for pid in pids:
         with suppress(FileNotFoundError, ProcessLookupError):
-            if Path(f"/proc/{pid}/ns/pid").readlink() != namespace:
-                continue
             for children in Path(f"/proc/{pid}/task").glob("*/children"):
                 pids += map(int, children.read_text().split())
-            if counts_first or pid != first_pid:
+            is_daemon = Path(f"/proc/{pid}/ns/pid").readlink() == namespace and (counts_first or pid != first_pid)
+            if is_daemon or Path(f"/proc/{pid}/comm").read_text() == "haproxy\n":
                 processes.append(read_process(pid))
+    assert any(process.name == "haproxy" for process in processes), "every node runs the proxy"
     return processes
 
 
@@ -101,41 +130,95 @@ def _process_name(command: Sequence[str]) -> str:
 
 
 def report_node(title: str, processes: Sequence[ProcessPages]) -> tuple[float, float, float]:
-    """Print a row for each process. Return the node's PSS alone, its anonymous part and the kernel's PSS, in MiB."""
+    """Print a row for each program. Return the node's PSS alone, its anonymous part and the kernel's PSS, in MiB."""
     mappers = Counter(frame for process in processes for frame in (*process.anonymous, *process.file_backed))
 
     def share_mib(frames: Iterable[int]) -> float:
         return sum(1 / mappers[frame] for frame in frames) / _PAGES_PER_MIB
 
-    rows = []
+    rows: dict[str, list[tuple[float, ...]]] = {}
     for process in processes:
         anonymous, file_backed = share_mib(process.anonymous), share_mib(process.file_backed)
         resident = (len(process.anonymous) + len(process.file_backed)) / _PAGES_PER_MIB
-        rows.append((anonymous + file_backed, anonymous, file_backed, resident, process.kernel_pss_mib))
-    totals = tuple(sum(column) for column in zip(*rows, strict=True))
+        row = (anonymous + file_backed, anonymous, file_backed, resident, process.kernel_pss_mib)
+        rows.setdefault(process.name, []).append(row)
+    sums = {f"{len(group)} x {name}": column_sums(group) for name, group in rows.items()}
+    totals = column_sums(sums.values())
     print(f"\n{title:32}", *(f"{heading:>10}" for heading in ("PSS alone", "anonymous", "file", "RSS", "kernel PSS")))
-    for name, row in zip([*(process.name for process in processes), "total"], [*rows, totals], strict=True):
+    for name, row in (*sums.items(), ("total", totals)):
         print(f"  {name:30}", *(f"{mib:10.1f}" for mib in row), flush=True)
     return totals[0], totals[1], totals[-1]
 
 
-def measure(state: str, ours: PyswarmCluster, peer: Peer) -> dict[str, float]:
-    figures = {}
+def column_sums(rows: Iterable[Sequence[float]]) -> list[float]:
+    return [sum(column) for column in zip(*rows, strict=True)]
+
+
+def measure(ours: PyswarmCluster, peer: Peer) -> dict[str, float]:
+    our_totals, docker_totals = {}, {}
     for role, host, docker in zip(ROLES, HOSTS, peer.nodes, strict=True):
         our_processes = read_node(ours.lab.host(host).require_running().pid, counts_first=False)
-        our_totals = report_node(f"pyswarm {role}, {state}", our_processes)
-        docker_totals = report_node(f"Docker {role}, {state}", read_node(docker.pid, counts_first=True))
-        for method, our_mib, docker_mib in zip(_KEY_SUFFIXES, our_totals, docker_totals, strict=True):
-            key = f"{role}_{state}{method}"
+        our_totals[role] = report_node(f"pyswarm {role}", our_processes)
+        docker_totals[role] = report_node(f"Docker {role}", read_node(docker.pid, counts_first=True))
+    for totals in (our_totals, docker_totals):
+        totals["both"] = column_sums(totals.values())
+    figures = {}
+    print(f"\n{'':32}", *(f"{heading:>10}" for heading in ("pyswarm", "Docker", "ratio")))
+    for nodes in our_totals:
+        for method, our_mib, docker_mib in zip(_METHODS, our_totals[nodes], docker_totals[nodes], strict=True):
+            key = f"{nodes}_{method}"
+            print(f"  {key:30} {our_mib:10.1f} {docker_mib:10.1f} {our_mib / docker_mib:10.2f}")
             figures[f"{key}_mib"] = round(our_mib, 1)
             figures[f"{key}_docker_mib"] = round(docker_mib, 1)
             figures[f"{key}_vs_docker"] = round(our_mib / docker_mib, 3)
     return figures
 
 
-def main() -> None:
+def deploy_on_pyswarm(ours: PyswarmCluster, tasks: int) -> None:
+    ours.set_up_network()
+    RouteLab(ours.tasks.cluster)  # pushes the proxy's image
+    for host in HOSTS:  # a task alone would get its image from the other node, which loads less code
+        ours.lab.host(host).run("pyswarm", "image", "pull", talker.IMAGE)
+    route = ("--publish", f"{HOST}:80/https")
+    ours.pyswarm("service", "create", "-d", *_service_flags(tasks), *route, talker.IMAGE)
+    ours.tasks.until_running("web", tasks)
+
+
+def deploy_on_docker(peer: Peer, tasks: int, folder: Path) -> None:
+    peer.set_up_network()
+    for node in peer.nodes:
+        node.import_image(proxy_image().layer, '["/bin/haproxy", "-W", "-f", "/haproxy.cfg"]', "localhost/haproxy:1")
+    docker = peer.nodes[0].docker
+    (folder / "tls").write_bytes(self_signed(HOST))
+    (folder / "haproxy.cfg").write_text(DOCKER_PROXY_CONFIG.format(tasks=tasks))
+    docker("secret", "create", "tls", str(folder / "tls"))
+    docker("config", "create", "haproxy.cfg", str(folder / "haproxy.cfg"))
+    create = ("service", "create", "--endpoint-mode=dnsrr", "--update-monitor=1ms", "--no-resolve-image", "--quiet")
+    docker(*create, *_service_flags(tasks), IMAGE)
+    docker(
+        *(*create, "--name=proxy", "--mode=global", "--network=bench", "--secret=tls", "--config=haproxy.cfg"),
+        *("--publish=mode=host,published=443,target=443", "localhost/haproxy:1"),
+    )
+
+
+def _service_flags(tasks: int) -> tuple[str, ...]:
+    return ("--name=web", "--network=bench", f"--replicas={tasks}", f"--replicas-max-per-node={-(-tasks // 2)}")
+
+
+def send_requests(ours: PyswarmCluster, address: str) -> None:
+    """Wait until the node at `address` serves the route, and send it `REQUESTS` requests."""
+    curl = ours.lab.switch.command("curl", "-fksS", "--noproxy", "*", "-m", "10", "--resolve", f"{HOST}:443:{address}")
+    ours.tasks.cluster.until(
+        lambda: subprocess.run([*curl, f"https://{HOST}/"], capture_output=True).returncode == 0,
+        f"the route on {address}",
+    )
+    subprocess.run([*curl, "--fail-early", f"https://{HOST}/[1-{REQUESTS}]"], stdout=subprocess.DEVNULL, check=True)
+
+
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rest", type=float, default=REST_SECONDS, help="idle seconds before each measurement")
+    parser.add_argument("--tasks", type=int, default=TASKS, help="tasks on both nodes together")
+    parser.add_argument("--rest", type=float, default=REST_SECONDS, help="idle seconds before the measurement")
     options = parser.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("memory: needs root: the lab makes namespaces, mounts and cgroups")
@@ -143,19 +226,15 @@ def main() -> None:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mem-")))
         ours = PyswarmCluster(stack, folder, name="memory")
         peer = Peer(stack, folder, ours.lab.switch)
+        deploy_on_pyswarm(ours, options.tasks)
+        deploy_on_docker(peer, options.tasks, folder)
+        for address in (*(ours.lab.host(host).address for host in HOSTS), *ADDRESSES):
+            send_requests(ours, address)
         time.sleep(options.rest)
-        figures = measure("idle", ours, peer)
-        ours.set_up_network()
-        peer.set_up_network()
-        for host in HOSTS:  # a task alone would get its image from the other node, which loads less code
-            ours.lab.host(host).run("pyswarm", "image", "pull", talker.IMAGE)
-        for side in (ours, peer):
-            for node, role in enumerate(ROLES):
-                side.create(f"on-{role}", node)
-        time.sleep(options.rest)
-        figures |= measure("serving", ours, peer)
+        figures = measure(ours, peer)
     print(json.dumps(figures))
+    return int(max(figures["both_pss_alone_vs_docker"], figures["both_kernel_pss_vs_docker"]) >= 1)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -9,7 +9,7 @@ from lib.docker_swarm import DockerSwarm
 
 from pyswarm.deploy.lab.switch import Switch
 
-IMAGE = "talker:1"
+IMAGE = "localhost/talker:1"
 
 
 class Peer:

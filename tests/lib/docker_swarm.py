@@ -23,7 +23,7 @@ from pyswarm.deploy.lab.process import only_child
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH
 
-_ADDRESSES = ("10.77.9.1", "10.77.9.2")
+ADDRESSES = ("10.77.9.1", "10.77.9.2")
 _READY_SECONDS = 60.0
 LOOK_SECONDS = 0.05
 _SETUP = 'ip link set lo up && exec "$@"'
@@ -41,7 +41,7 @@ class DockerSwarm:
     ) -> None:
         """It is connected to a lab's `switch` as our hosts are. With `joins` it becomes a worker in that swarm."""
         number = int(joins is not None)
-        own = _ADDRESSES[number]
+        own = ADDRESSES[number]
         self._folder = folder
         self._parent = cgroup_parent
         address = f"unix://{folder}/docker.sock"
@@ -66,7 +66,7 @@ class DockerSwarm:
                 self.docker("swarm", "init", "--advertise-addr", own)
             else:
                 token = joins.docker("swarm", "join-token", "--quiet", "worker").strip()
-                self.docker("swarm", "join", "--token", token, "--advertise-addr", own, _ADDRESSES[0])
+                self.docker("swarm", "join", "--token", token, "--advertise-addr", own, ADDRESSES[0])
         except BaseException:
             self.close()
             raise
