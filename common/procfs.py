@@ -104,11 +104,14 @@ def _unescape(path: bytes) -> str:
     return os.fsdecode(first + b"".join(bytes([int(part[:3], 8)]) + part[3:] for part in escaped))
 
 
+def boot_id() -> str:
+    with open("/proc/sys/kernel/random/boot_id", "rb") as file:
+        return file.read().decode().strip()
+
+
 def machine_identity() -> str:
     """Return a value that changes when this machine reboots: the kernel's boot id and our pid namespace.
 
     A lab host shares its machine's kernel, so its reboot changes only the namespace.
     """
-    with open("/proc/sys/kernel/random/boot_id", "rb") as file:
-        boot = file.read().decode().strip()
-    return f"{boot} {os.readlink('/proc/self/ns/pid')}"
+    return f"{boot_id()} {os.readlink('/proc/self/ns/pid')}"

@@ -12,6 +12,7 @@ machine, each in its own network namespace.
     <root>/var/lib/pyswarm/worker/              the agent's journal
     <root>/var/lib/pyswarm/local/               standalone containers and node-local networks
     <root>/var/lib/pyswarm/runtime/             content store, layers, containers, volumes; a link to `data-root`
+    <root>/var/lib/pyswarm/code/                the copy of pyswarm's files from which the daemons run
     <root>/var/log/pyswarm/<daemon>.log
     <root>/run/pyswarm/{pyswarmd,manager,worker,runtime,docker}.sock
 """
@@ -64,6 +65,10 @@ class NodePaths:
     @property
     def node_file(self) -> Path:
         return self.state / "node.json"
+
+    @property
+    def code(self) -> Path:
+        return self.state / "code"
 
     @property
     def certificates(self) -> Path:
@@ -144,6 +149,9 @@ class NodePaths:
     @property
     def run(self) -> Path:
         return self.root / "run/pyswarm"
+
+    def pid_file(self, daemon: str) -> Path:
+        return self.run / f"{daemon}.pid"
 
     @property
     def boot_mark(self) -> Path:

@@ -44,6 +44,7 @@ async def supervise(paths: NodePaths) -> None:
     systemd = Systemd()
     membership = Membership(paths)
     server = SupervisorServer(paths.supervisor_socket, membership)
+    membership.code.pin(has_systemd=systemd.is_present)
     await membership.daemons.preload()
     await membership.resume()
     await server.start()
@@ -55,12 +56,13 @@ async def supervise(paths: NodePaths) -> None:
             logs = group.create_task(rotate_logs(paths.logs), name="logs")
             checks = group.create_task(membership.daemons.watchdog.run(), name="liveness")
             sockets = group.create_task(_restore_sockets(server, membership.daemons.engine), name="sockets")
+            code = group.create_task(membership.code.watch(), name="code")
             standby = group.create_task(membership.daemons.expire_manager_standby(), name="standby")
             if not membership.daemons.uses_docker_engine:
                 group.create_task(membership.daemons.engine.reload(), name="engine")
             await stop_requested.wait()
             systemd.notify("STOPPING=1")
-            for task in (keepalive, logs, checks, sockets, standby):
+            for task in (keepalive, logs, checks, sockets, code, standby):
                 task.cancel()
     finally:
         await server.close()

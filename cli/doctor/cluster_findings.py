@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from pyswarm.cli.doctor.facts import Facts, Finding, Level, ManagerProbe, Node, Reply
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY
 from pyswarm.common.values.network_address import unmapped_address
-from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.conditions import RESTART_REQUIRED, NodeCondition
 
 SKEW_SECONDS = 2.0
 """With this much clock skew, users notice that the logs and events of two nodes are out of order."""
@@ -49,10 +49,14 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
 def condition_findings(node: Node, peer_conditions: Iterable[tuple[str, NodeCondition]]) -> Iterator[Finding]:
     stored = node.stored_status.conditions if node.stored_status is not None else ()
     by_type = {condition.type: condition for condition in (*reversed(node.conditions), *stored)}
-    findings = [Finding("conditions", "error", by_type[type].summary, by_type[type].remedy) for type in sorted(by_type)]
-    for name, condition in peer_conditions:
-        findings.append(Finding("conditions", "error", f"node {name}: {condition.summary}", condition.remedy))
+    findings = [_condition_finding(by_type[type]) for type in sorted(by_type)]
+    findings += [_condition_finding(condition, f"node {name}: ") for name, condition in peer_conditions]
     yield from findings or [Finding("conditions", "ok", "no node condition was found")]
+
+
+def _condition_finding(condition: NodeCondition, prefix: str = "") -> Finding:
+    level: Level = "warning" if condition.type == RESTART_REQUIRED else "error"
+    return Finding("conditions", level, prefix + condition.summary, condition.remedy)
 
 
 def _address_findings(facts: Facts) -> Iterator[Finding]:

@@ -31,7 +31,7 @@ from pyswarm.common.rules.pool_space import pool_usage
 from pyswarm.common.rules.silent_nodes import describe_silent_nodes
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, PermissionDenied, SwarmError
-from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.conditions import RESTART_REQUIRED, NodeCondition
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.model.states import NodeState
@@ -39,6 +39,14 @@ from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
 from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, volume_jobs_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.alerts_pb2 import ListAlertsResponse
+from pyswarm.proto.version import VERSION
+
+_EARLIER_SUPERVISOR = {
+    "message": f"the daemons run an earlier release, but {VERSION} is installed",
+    "remedy": "Run `systemctl restart pyswarmd`, in a clone after `make build`; containers keep running. "
+    "Restart managers one at a time. An autolocked manager then needs `pyswarm unlock`.",
+}
+"""Until 0.4.0, pyswarmd does not report whether a restart is required."""
 
 
 async def gather_facts(
@@ -57,7 +65,7 @@ async def gather_facts(
     raft_port = raft_port or (record.raft_port if record is not None else RAFT_PORT)
     if machine.is_root:
         has_runtime = (node.daemons or {}).get("pyswarm-runtime", False)
-        node = replace(node, conditions=await probe_node(settings.paths, has_runtime=has_runtime))
+        node = replace(node, conditions=node.conditions + await probe_node(settings.paths, has_runtime=has_runtime))
     nodes = await list_nodes(settings) if record is not None and record.is_manager else ()
     port = data_path_port or (node.stored_status and node.stored_status.data_path_port) or DEFAULT_DATA_PATH_PORT
     if record is not None and not remotes:
@@ -170,8 +178,10 @@ async def _with_daemons(settings: Settings, node: Node) -> Node:
         if entry["running"] and not entry.get("responding", True) and not entry.get("says")
     ]
     daemon_problems += [Problem(problem["message"], problem["remedy"])] if problem.get("message") else []
+    restart = status.get("restart", _EARLIER_SUPERVISOR)
     return replace(
         node,
+        conditions=(NodeCondition(RESTART_REQUIRED, restart["message"], restart["remedy"]),) if restart else (),
         daemons={entry["name"]: entry["running"] for entry in daemons},
         is_locked=bool(status.get("locked")),
         problems=tuple(daemon_problems),

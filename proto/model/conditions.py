@@ -22,6 +22,7 @@ PID_PRESSURE: Final = "PIDPressure"
 NETWORK_UNAVAILABLE: Final = "NetworkUnavailable"
 CLOCK_SKEW: Final = "ClockSkew"
 DUPLICATE_IDENTITY: Final = "DuplicateIdentity"
+RESTART_REQUIRED: Final = "RestartRequired"
 
 
 class Severity(IntEnum):

@@ -13,7 +13,7 @@ from lib.cluster import Cluster, daemon_pid
 from pyswarm.deploy.lab.machine import LabHost
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-_PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 _COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
 """As the console script of every version begins."""
 
@@ -28,7 +28,7 @@ def built(commit: str, folder: Path) -> Path:
     """Build the version of this commit in an empty folder, and return its entry for PYTHONPATH."""
     archive = subprocess.run(["git", "-C", str(REPOSITORY), "archive", commit], capture_output=True, check=True)
     subprocess.run(["tar", "-xf", "-", "-C", str(folder)], input=archive.stdout, check=True)
-    packages = [package for package in _PACKAGES if (folder / package).is_dir()]
+    packages = [package for package in PACKAGES if (folder / package).is_dir()]
     for step in (["proto/generate.py"], ["setup.py", "-q", "build_ext", "-i"], ["-m", "compileall", "-q", *packages]):
         subprocess.run([sys.executable, *step], cwd=folder, check=True)
     return importable(folder, folder / "importable")
@@ -38,7 +38,7 @@ def importable(sources: Path, folder: Path) -> Path:
     """Make `folder` an entry for PYTHONPATH under which `pyswarm` is these sources and nothing else; return it."""
     (folder / "pyswarm").mkdir(parents=True)
     (folder / "pyswarm/__init__.py").touch()
-    for package in _PACKAGES:
+    for package in PACKAGES:
         if (sources / package).is_dir():
             (folder / "pyswarm" / package).symlink_to(sources / package)
     return folder

@@ -4,7 +4,13 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from pyswarm.proto.model.conditions import DAEMON_DEGRADED, DAEMON_UNRESPONSIVE, DNS_UNAVAILABLE, NodeCondition
+from pyswarm.proto.model.conditions import (
+    DAEMON_DEGRADED,
+    DAEMON_UNRESPONSIVE,
+    DNS_UNAVAILABLE,
+    RESTART_REQUIRED,
+    NodeCondition,
+)
 
 RUNTIME: Final = "pyswarm-runtime"
 WORKER: Final = "pyswarm-worker"
@@ -29,6 +35,8 @@ def supervisor_conditions(status: Mapping[str, Any] | None, logs: Path) -> Itera
     """Yield the conditions of pyswarmd, and of the daemons that its watchdog checks."""
     if status is None:
         yield _SUPERVISOR_DOWN
+    elif restart := status.get("restart"):
+        yield NodeCondition(RESTART_REQUIRED, restart["message"], restart["remedy"])
     for entry in _daemons(status):
         # An older pyswarmd does not check whether daemons respond.
         is_healthy = entry["running"] and entry.get("responding", not entry.get("says"))

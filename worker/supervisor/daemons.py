@@ -120,7 +120,7 @@ class Daemon:
 
     @property
     def pid_file(self) -> Path:
-        return self._paths.run / f"{self.name}.pid"
+        return self._paths.pid_file(self.name)
 
     @property
     def log_file(self) -> Path:

@@ -22,6 +22,7 @@ from pyswarm.worker.supervisor import docker_engine, requests, transitions
 from pyswarm.worker.supervisor.advertise_check import check_ports_free, check_reachable
 from pyswarm.worker.supervisor.node_daemons import NodeDaemons, ReportProgress
 from pyswarm.worker.supervisor.one_shots import OneShotRunner, one_shot_runner
+from pyswarm.worker.supervisor.pinned_code import PinnedCode
 from pyswarm.worker.supervisor.transitions import NewNodeIdentity
 
 log = get_logger(__name__)
@@ -44,6 +45,7 @@ class Membership:
         self._paths = paths
         self._run = run or one_shot_runner(paths)
         self.daemons = NodeDaemons(paths)
+        self.code = PinnedCode(paths)
         self._lock = asyncio.Lock()
 
     def record(self) -> NodeRecord | None:
@@ -110,6 +112,7 @@ class Membership:
             "docker_api": {"addresses": self.daemons.engine.addresses, "troubles": self.daemons.engine.problems},
             "locked": self.daemons.manager.locked.is_set(),
             "trouble": dict(zip(("message", "remedy"), self.daemons.problem, strict=True)),
+            "restart": {"message": self.code.outdated, "remedy": self.code.remedy} if self.code.outdated else {},
         }
 
     async def init(self, request: requests.Init, report: ReportProgress) -> Response:

@@ -87,6 +87,15 @@ class Process:
         return None if stat is None else stat.field(_PARENT_PID_FIELD)
 
     @property
+    def environment(self) -> dict[str, str]:
+        """The variables that it was started with; none if it has exited."""
+        try:
+            content = os.fsdecode(Path(f"/proc/{self.pid}/environ").read_bytes())
+        except (FileNotFoundError, ProcessLookupError):
+            return {}
+        return dict(entry.partition("=")[::2] for entry in content.split("\0") if entry)
+
+    @property
     def is_busy(self) -> bool:
         """Whether its main thread is running, runnable or waiting for disk I/O."""
         stat = read_stat(self.pid)

@@ -19,6 +19,11 @@ class Systemd:
         is_watched = microseconds.isdecimal() and watched == str(os.getpid())
         self._watchdog_seconds = int(microseconds) / 1e6 if is_watched else 0.0
 
+    @property
+    def is_present(self) -> bool:
+        """Whether systemd has started this process."""
+        return bool(self._address)
+
     def notify(self, state: str) -> None:
         if not self._address:
             return

@@ -74,6 +74,7 @@ stop_everything() {
   if systemd_runs && is_under_systemd; then systemctl stop pyswarmd.service; fi
   node stop || true
   node clear || log "some of the node's links and rules may be left. A reboot removes them."
+  rm -rf "$state/code"
 }
 
 # Call this after the unit files are deleted: until then, two of the units refuse to be stopped.
