@@ -52,17 +52,20 @@ async def supervise(paths: NodePaths) -> None:
     systemd.notify("READY=1")
     try:
         async with asyncio.TaskGroup() as group:
-            keepalive = group.create_task(systemd.keep_alive(), name="watchdog")
-            logs = group.create_task(rotate_logs(paths.logs), name="logs")
-            checks = group.create_task(membership.daemons.watchdog.run(), name="liveness")
-            sockets = group.create_task(_restore_sockets(server, membership.daemons.engine), name="sockets")
-            code = group.create_task(membership.code.watch(), name="code")
-            standby = group.create_task(membership.daemons.expire_manager_standby(), name="standby")
+            loops = {
+                "watchdog": systemd.keep_alive(),
+                "logs": rotate_logs(paths.logs),
+                "liveness": membership.daemons.watchdog.run(),
+                "sockets": _restore_sockets(server, membership.daemons.engine),
+                "code": membership.code.watch(),
+                "prefork": membership.daemons.expire_preforked_manager(),
+            }
+            tasks = [group.create_task(loop, name=name) for name, loop in loops.items()]
             if not membership.daemons.uses_docker_engine:
                 group.create_task(membership.daemons.engine.reload(), name="engine")
             await stop_requested.wait()
             systemd.notify("STOPPING=1")
-            for task in (keepalive, logs, checks, sockets, code, standby):
+            for task in tasks:
                 task.cancel()
     finally:
         await server.close()

@@ -19,9 +19,9 @@ from select import PIPE_BUF
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.supervisor.prefork import PreforkedProcess
 from pyswarm.worker.supervisor.process_samples import thaw
 from pyswarm.worker.supervisor.processes import Process
-from pyswarm.worker.supervisor.standbys import Standby
 
 log = get_logger(__name__)
 
@@ -92,7 +92,7 @@ class Daemon:
         """Set when its process has exited by itself, until the next one starts."""
         self.is_adopted = False
         """Whether its process was started by an earlier pyswarmd."""
-        self.standby: Standby | None = None
+        self.preforked: PreforkedProcess | None = None
         """Becomes its next process. Later processes are started with a plain exec."""
         self._unkillable: Process | None = None
         self._exit_wait: asyncio.Timeout | None = None
@@ -136,7 +136,7 @@ class Daemon:
     async def stop(self, signum: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS) -> None:
         """Stop supervising and end the process: `signum` first, then SIGKILL after `seconds`."""
         await self.stop_supervising()
-        await self.discard_standby()
+        await self.discard_preforked()
         self.locked.clear()
         process = self.process or self._find_process()
         if process is None:
@@ -184,10 +184,10 @@ class Daemon:
             task.cancel()
             await asyncio.wait({task})
 
-    async def discard_standby(self) -> None:
-        standby, self.standby = self.standby, None
-        if standby is not None:
-            await standby.discard()
+    async def discard_preforked(self) -> None:
+        preforked, self.preforked = self.preforked, None
+        if preforked is not None:
+            await preforked.discard()
 
     def log_tail(self, lines: int = 5) -> str:
         """Return the last lines of the daemon's log, for an error message."""
@@ -290,9 +290,9 @@ class Daemon:
         self._paths.logs.mkdir(parents=True, exist_ok=True)
         arguments = [*self._arguments, UNLOCK_KEYS_FLAG] if self.unlock_keys else self._arguments
         with self.log_file.open("ab") as output, self._standard_input() as stdin:
-            standby, self.standby = self.standby, None
-            if standby is not None and standby.activate(arguments, stdin=stdin, output=output.fileno()):
-                return self._record_child(standby.process.pid)
+            preforked, self.preforked = self.preforked, None
+            if preforked is not None and preforked.activate(arguments, stdin=stdin, output=output.fileno()):
+                return self._record_child(preforked.process.pid)
             child = subprocess.Popen(
                 [sys.executable, *arguments],
                 stdin=stdin,

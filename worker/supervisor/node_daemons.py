@@ -15,7 +15,7 @@ from pyswarm.worker.supervisor.daemons import Daemon, daemon_environment
 from pyswarm.worker.supervisor.dns_daemon import DnsDaemon
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
 from pyswarm.worker.supervisor.floating_daemon import FloatingDaemon
-from pyswarm.worker.supervisor.standbys import fork_standbys
+from pyswarm.worker.supervisor.prefork import prefork
 from pyswarm.worker.supervisor.startup_wait import POLL_SECONDS, until_idle_timeout
 from pyswarm.worker.supervisor.watchdog import Watchdog
 
@@ -24,8 +24,8 @@ ReportProgress = Callable[[str], Awaitable[None]]
 SETTLE_SECONDS = 10.0
 """How long a manager that was just started may take to find out whether it is locked."""
 _RESTART_SECONDS = 30.0
-MANAGER_STANDBY_SECONDS = 600.0
-"""How long the manager's standby waits for `init` or `join`. It takes about 10 MiB meanwhile."""
+PREFORKED_MANAGER_SECONDS = 600.0
+"""How long the preforked manager waits for `init` or `join`. It takes about 10 MiB meanwhile."""
 
 LOCKED = "This node's manager is locked."
 WRONG_KEY_REMEDY = (
@@ -81,7 +81,7 @@ class NodeDaemons:
         return any(d.process is not None and d.process.is_busy for d in (self.runtime, self.task_daemon, self.manager))
 
     async def preload(self) -> None:
-        """Fork standbys for the daemons that are about to start, so that they share memory. Call it first."""
+        """Fork processes for the daemons that are about to start, so that they share memory. Call it first."""
         try:
             record = read_node_record(self._paths.node_file)
         except FailedPrecondition:
@@ -91,13 +91,13 @@ class NodeDaemons:
         managers = [self.manager] if record is None or record.is_manager else []
         daemons = {daemon.name: daemon for daemon in (self.runtime, self.worker, *managers) if not daemon.is_running}
         if len(daemons) > 1:
-            for name, standby in (await fork_standbys(list(daemons), daemon_environment())).items():
-                daemons[name].standby = standby
+            for name, preforked in (await prefork(list(daemons), daemon_environment())).items():
+                daemons[name].preforked = preforked
 
-    async def expire_manager_standby(self) -> None:
-        """End the manager's standby if this node does not become a manager soon."""
-        await asyncio.sleep(MANAGER_STANDBY_SECONDS)
-        await self.manager.discard_standby()
+    async def expire_preforked_manager(self) -> None:
+        """End the preforked manager if this node does not become a manager soon."""
+        await asyncio.sleep(PREFORKED_MANAGER_SECONDS)
+        await self.manager.discard_preforked()
 
     def start(self, record: NodeRecord | None) -> None:
         """Start the daemons for a node with this record. Without one, it has only images and standalone containers."""
@@ -161,7 +161,7 @@ class NodeDaemons:
         if record.is_manager:
             await self.until_member(report, remedy=remedy)
         else:
-            await self.manager.discard_standby()
+            await self.manager.discard_preforked()
         await report("waiting for the agent's first session")
         await self._wait_until_up(self.task_daemon, self.has_session, what="the agent's first session", remedy=remedy)
         if is_restarted:

@@ -1,4 +1,4 @@
-"""The prctl(2) operations that standby processes need. Standard library only.
+"""The prctl(2) operations that preforked processes need. Standard library only.
 
 The runtime has a wrapper of its own in `agent_runtime/kernel/syscalls.py`. A shared one in `common` would be one more
 module for the spawner to import, and would replace only the four lines of `_prctl`.

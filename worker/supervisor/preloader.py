@@ -1,9 +1,9 @@
-"""Import the modules that the daemons have in common, fork a standby process for each daemon, and exit.
+"""Import the modules that the daemons have in common, fork a process for each daemon, and exit.
 
     python -m pyswarm.worker.supervisor.preloader DAEMON=DESCRIPTOR...
 
-The standbys share the pages of those modules until they write to them. Each descriptor is a socket to pyswarmd
-(`standbys.py`), which receives the standby's pid, and later sends the daemon's arguments, standard input and log file.
+The processes share the pages of those modules until they write to them. Each descriptor is a socket to pyswarmd
+(`prefork.py`), which receives the process's pid, and later sends the daemon's arguments, standard input and log file.
 
 Importing a preloaded module must not start a thread, open a descriptor, create a gRPC object or draw random numbers:
 threads do not survive a fork, and the rest would be shared between daemons.
@@ -63,7 +63,7 @@ STAGES = (
     (_OF_ALL_DAEMONS, ("pyswarm-runtime",)),
     (_OF_CLUSTER_MEMBERS, ("pyswarm-manager", "pyswarm-worker")),
 )
-"""The modules to import, and the daemons whose standbys are forked after them."""
+"""The modules to import, and the daemons that are forked after them."""
 
 _MESSAGE_BYTES_MAX = 8192
 

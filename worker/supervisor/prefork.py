@@ -1,6 +1,6 @@
-"""Standby processes: children of pyswarmd that share preloaded modules, and each wait to become one daemon.
+"""Preforked processes: children of pyswarmd that share preloaded modules, and each wait to become one daemon.
 
-This is pyswarmd's side; `preloader.py` imports the modules and forks. Standbys only save memory: a daemon that has
+This is pyswarmd's side; `preloader.py` imports the modules and forks. They only save memory: a daemon that has
 none, because something failed or because it is being restarted, is started with a plain exec.
 """
 
@@ -26,7 +26,7 @@ _PID_DIGITS_MAX = 16
 
 
 @dataclass(frozen=True)
-class Standby:
+class PreforkedProcess:
     """Until it is activated, the process exits when `connection` is closed, and therefore when pyswarmd ends."""
 
     process: Process
@@ -38,7 +38,7 @@ class Standby:
             try:
                 socket.send_fds(self.connection, [os.fsencode("\0".join(arguments))], [stdin, output])
             except OSError as error:
-                log.warning("standby process is gone; starting a new process", pid=self.process.pid, reason=error)
+                log.warning("preforked process is gone; starting a new process", pid=self.process.pid, reason=error)
                 self.process.reap()
                 return False
         return True
@@ -50,14 +50,14 @@ class Standby:
         self.process.reap()
 
 
-async def fork_standbys(names: Sequence[str], environment: Mapping[str, str]) -> dict[str, Standby]:
-    """Return a standby for each of these daemons, or for fewer after a failure, which is logged.
+async def prefork(names: Sequence[str], environment: Mapping[str, str]) -> dict[str, PreforkedProcess]:
+    """Return a process for each of these daemons, or for fewer after a failure, which is logged.
 
     Call it before this process has other descendants: it would also become the parent of their orphans.
     """
     connections: dict[str, socket.socket] = {}
     try:
-        # The standbys become our children when the preloader exits, so that we get their exit statuses.
+        # The processes become our children when the preloader exits, so that we get their exit statuses.
         with child_subreaper(), ExitStack() as child_ends:
             descriptors = {}
             for name in names:
@@ -66,13 +66,13 @@ async def fork_standbys(names: Sequence[str], environment: Mapping[str, str]) ->
             await _run_preloader(descriptors, environment)
     except (OSError, subprocess.SubprocessError) as error:
         log.warning("failed to preload modules; the daemons will use more memory", reason=error)
-    standbys = {}
+    processes = {}
     for name, connection in connections.items():
         if (process := _reported_process(connection)) is not None:
-            standbys[name] = Standby(process, connection)
+            processes[name] = PreforkedProcess(process, connection)
         else:
             connection.close()
-    return standbys
+    return processes
 
 
 async def _run_preloader(descriptors: Mapping[str, int], environment: Mapping[str, str]) -> None:

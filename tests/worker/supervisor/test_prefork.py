@@ -13,7 +13,7 @@ from lib.timeouts import eventually
 
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.supervisor import daemons, node_daemons, standbys
+from pyswarm.worker.supervisor import daemons, node_daemons, prefork
 from pyswarm.worker.supervisor.daemons import Daemon
 from pyswarm.worker.supervisor.node_daemons import NodeDaemons
 
@@ -88,15 +88,15 @@ async def test_a_forked_daemon_is_adopted_without_a_pid_file_and_reports_its_sta
         daemon.pid_file.unlink()
     next_node = NodeDaemons(NodePaths(tmp_path))
     await next_node.preload()
-    assert (next_node.worker.is_running, next_node.runtime.standby) == (True, None)
+    assert (next_node.worker.is_running, next_node.runtime.preforked) == (True, None)
 
     node.manager.send_signal(signal.SIGUSR1)
     await eventually(node.manager.locked.is_set)
 
 
-async def test_a_standby_that_is_outdated_or_dead_is_replaced_by_an_exec(node: NodeDaemons, tmp_path: Path):
+async def test_a_preforked_process_that_is_outdated_or_dead_is_replaced_by_an_exec(node: NodeDaemons, tmp_path: Path):
     await node.preload()
-    dead = node.worker.standby.process
+    dead = node.worker.preforked.process
     dead.signal(signal.SIGKILL)
     assert await dead.exits_within(10)
     (tmp_path / "sitecustomize.py").write_text("VERSION = 'upgraded'")
@@ -106,17 +106,17 @@ async def test_a_standby_that_is_outdated_or_dead_is_replaced_by_an_exec(node: N
     assert dead.is_replaced
 
 
-async def test_a_standby_ends_with_pyswarmd_or_when_it_is_not_needed(
+async def test_a_preforked_process_ends_with_pyswarmd_or_when_it_is_not_needed(
     node: NodeDaemons, monkeypatch: pytest.MonkeyPatch
 ):
     await node.preload()
-    orphaned, stopped, expired = node.runtime.standby, node.worker.standby, node.manager.standby
+    orphaned, stopped, expired = node.runtime.preforked, node.worker.preforked, node.manager.preforked
     orphaned.connection.close()
     assert await orphaned.process.exits_within(10)
     await node.worker.stop()
     assert stopped.process.is_replaced
-    monkeypatch.setattr(node_daemons, "MANAGER_STANDBY_SECONDS", 0)
-    await node.expire_manager_standby()
+    monkeypatch.setattr(node_daemons, "PREFORKED_MANAGER_SECONDS", 0)
+    await node.expire_preforked_manager()
     assert expired.process.is_replaced
     orphaned.process.reap()
 
@@ -126,8 +126,8 @@ async def test_daemons_start_without_the_preloader(
     node: NodeDaemons, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
 ):
     (tmp_path / "broken.py").write_text(program)
-    monkeypatch.setattr(standbys, "PRELOADER", "broken")
-    monkeypatch.setattr(standbys, "PRELOAD_SECONDS", 0.3)
+    monkeypatch.setattr(prefork, "PRELOADER", "broken")
+    monkeypatch.setattr(prefork, "PRELOAD_SECONDS", 0.3)
     await node.preload()
     assert not (await logged_state(node.worker))["is_preloaded"]
 
