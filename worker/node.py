@@ -79,7 +79,7 @@ async def _restore_sockets(server: SupervisorServer, engine: EngineDaemon) -> No
         await asyncio.sleep(SOCKET_CHECK_SECONDS)
         try:
             await server.restore_socket()
-        except OSError as error:
+        except (OSError, SwarmError) as error:
             log.error("failed to recreate pyswarmd's socket", reason=error)
         await engine.restore_sockets()
 

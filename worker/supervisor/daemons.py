@@ -9,21 +9,25 @@ import asyncio
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from select import PIPE_BUF
+from typing import TypeVar
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor.prefork import PreforkedProcess
 from pyswarm.worker.supervisor.process_samples import thaw
-from pyswarm.worker.supervisor.processes import Process
+from pyswarm.worker.supervisor.processes import Process, readable
 
 log = get_logger(__name__)
+
+T = TypeVar("T")
 
 RESTART_DELAY_FIRST_SECONDS = 0.1
 RESTART_DELAY_MAX_SECONDS = 5.0
@@ -242,6 +246,19 @@ class Daemon:
             log.warning("daemon ended", daemon=self.name, status=status, restart_in_seconds=delay_seconds)
             await asyncio.sleep(delay_seconds)
             delay_seconds = min(delay_seconds * 2, RESTART_DELAY_MAX_SECONDS)
+
+    async def _receive_handover(self, path: Path, receive: Callable[[socket.socket], T], *, seconds: float) -> T | None:
+        """Return the sockets of a process that an earlier pyswarmd has started, or None if none responds at `path`."""
+        with socket.socket(socket.AF_UNIX) as client:
+            client.setblocking(False)
+            try:
+                client.connect(str(path))
+                async with asyncio.timeout(seconds):
+                    await readable(client.fileno())
+                return receive(client)
+            except OSError as error:
+                log.debug("no running process to take sockets over from", daemon=self.name, reason=repr(error))
+                return None
 
     def _standard_input(self) -> AbstractContextManager[int]:
         return _filled_pipe("\n".join(self.unlock_keys).encode())

@@ -16,7 +16,7 @@ from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor.daemons import Daemon
 from pyswarm.worker.supervisor.dns_sockets import DnsSockets
-from pyswarm.worker.supervisor.processes import Process, readable
+from pyswarm.worker.supervisor.processes import Process
 
 log = get_logger(__name__)
 
@@ -44,7 +44,9 @@ class DnsDaemon(Daemon):
                 await self._end()
                 return
             if self._sockets is None:
-                self._sockets = await self._take_over_sockets()
+                self._sockets = await self._receive_handover(
+                    self._paths.names_socket, DnsSockets.receive, seconds=HANDOVER_SECONDS
+                )
                 if self._sockets is not None and Process.read(self.pid_file) is None:
                     await self.stop(seconds=STOP_SECONDS)  # `leave_running` keeps it alive
             if self._sockets is None or self._sockets.namespace() != namespace:
@@ -99,19 +101,6 @@ class DnsDaemon(Daemon):
         sockets, self._sockets = self._sockets, None
         if sockets is not None:
             sockets.close()
-
-    async def _take_over_sockets(self) -> DnsSockets | None:
-        """Return the sockets of a server started by an earlier pyswarmd, or None if none responds."""
-        with socket.socket(socket.AF_UNIX) as client:
-            client.setblocking(False)
-            try:
-                client.connect(str(self._paths.names_socket))
-                async with asyncio.timeout(HANDOVER_SECONDS):
-                    await readable(client.fileno())
-                return DnsSockets.receive(client)
-            except OSError as error:
-                log.debug("no running DNS server to take sockets over from", reason=repr(error))
-                return None
 
     async def _create_sockets(self) -> DnsSockets:
         command = [sys.executable, "-m", "pyswarm.worker.dns.listen", str(self._paths.root)]

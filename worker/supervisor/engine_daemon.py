@@ -20,10 +20,10 @@ from pyswarm.common.daemon.engine_sockets import HANDOVER, TCP, UNIX, EngineSett
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.supervisor import engine_listeners as listeners
+from pyswarm.worker.supervisor import listeners
 from pyswarm.worker.supervisor.daemons import Daemon, daemon_environment
 from pyswarm.worker.supervisor.one_shots import one_shot_runner
-from pyswarm.worker.supervisor.processes import Process, readable
+from pyswarm.worker.supervisor.processes import Process
 
 log = get_logger(__name__)
 
@@ -113,7 +113,9 @@ class EngineDaemon(Daemon):
             await self._end()
             return
         if not self._sockets:
-            await self._take_over_sockets()
+            handover = self._paths.engine_handover_socket
+            if received := await self._receive_handover(handover, engine_sockets.take_over, seconds=HANDOVER_SECONDS):
+                self._sockets, self._settings = received
         if desired != self._settings or Process.read(self.pid_file) is None or not self._sockets:
             self._starts_eagerly = await self._stop_if_running() and bool(self._sockets)
         if self._settings is None or desired.listen != self._settings.listen:
@@ -138,18 +140,6 @@ class EngineDaemon(Daemon):
         self.start()
         if self._paths.root == Path("/") and self.links_default_socket:
             listeners.link(_DEFAULT_SOCKET, path)
-
-    async def _take_over_sockets(self) -> None:
-        """Take over the sockets of an API server started by an earlier pyswarmd, if one is running and responds."""
-        with socket.socket(socket.AF_UNIX) as client:
-            client.setblocking(False)
-            try:
-                client.connect(str(self._paths.engine_handover_socket))
-                async with asyncio.timeout(HANDOVER_SECONDS):
-                    await readable(client.fileno())
-                self._sockets, self._settings = engine_sockets.take_over(client)
-            except OSError as error:
-                log.debug("no running Docker API server to take sockets over from", reason=repr(error))
 
     async def _stop_if_running(self) -> bool:
         await self.stop_supervising()

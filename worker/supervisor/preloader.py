@@ -10,12 +10,11 @@ threads do not survive a fork, and the rest would be shared between daemons.
 """
 
 import gc
-import inspect
 import os
 import runpy
 import socket
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from importlib import import_module
 
@@ -67,9 +66,6 @@ STAGES = (
 
 _MESSAGE_BYTES_MAX = 8192
 
-FileVersions = Mapping[str, tuple[int, int]]
-"""The inode and change time of each file."""
-
 
 def main() -> None:
     descriptors = dict(argument.split("=") for argument in sys.argv[1:])
@@ -78,7 +74,6 @@ def main() -> None:
     for modules, names in STAGES:
         for module in modules:
             import_module(module)
-        versions = _file_versions(_loaded_files())
         # A collection writes to every object that it examines, which would copy the shared pages.
         gc.freeze()
         for name in filter(connections.__contains__, names):
@@ -86,7 +81,7 @@ def main() -> None:
             if (pid := os.fork()) == 0:
                 for other in connections.values():
                     other.close()
-                _run_daemon(_wait_for_activation(name, connection), versions)
+                _run_daemon(_wait_for_activation(name, connection))
                 return
             with connection:
                 connection.send(b"%d" % pid)
@@ -110,37 +105,15 @@ def _wait_for_activation(name: str, connection: socket.socket) -> list[str]:
     return os.fsdecode(message).split("\0")
 
 
-def _run_daemon(arguments: Sequence[str], versions: FileVersions) -> None:
+def _run_daemon(arguments: Sequence[str]) -> None:
     """Continue as `python -m MODULE ...`: with the preloaded modules if possible, and otherwise through an exec."""
     command = [sys.executable, *arguments]
     try:
         set_command_line(command)  # pyswarmd adopts a daemon by its command line if it has no pid file
     except OSError:
         os.execv(sys.executable, command)
-    if _file_versions(versions) != versions:
-        # pyswarm, Python or a library was upgraded while this process waited. Never mix two versions.
-        os.execv(sys.executable, command)
     _, module, *sys.argv[1:] = arguments
     runpy.run_module(module, run_name="__main__", alter_sys=True)
-
-
-def _loaded_files() -> set[str]:
-    """Return the files of all modules, the interpreter and the shared libraries."""
-    with open("/proc/self/maps", errors="surrogateescape") as maps:
-        mapped = {line[line.index("/") : -1] for line in maps if "/" in line}
-    # `getattr` would load a module that is imported lazily.
-    sources = {inspect.getattr_static(module, "__file__", None) for module in sys.modules.values()}
-    return mapped | {path for path in sources if isinstance(path, str)}
-
-
-def _file_versions(paths: Iterable[str]) -> FileVersions:
-    """Omits the files that do not exist."""
-    versions = {}
-    for path in paths:
-        with suppress(OSError):
-            status = os.stat(path)
-            versions[path] = (status.st_ino, status.st_ctime_ns)
-    return versions
 
 
 if __name__ == "__main__":

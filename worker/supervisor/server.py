@@ -2,14 +2,13 @@
 
 import asyncio
 import json
-import os
-import socket
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal, InvalidArgument, SwarmError
 from pyswarm.worker.supervisor import requests
+from pyswarm.worker.supervisor.listeners import unix_listener
 from pyswarm.worker.supervisor.membership import Membership, Response
 from pyswarm.worker.supervisor.node_daemons import ReportProgress
 from pyswarm.worker.supervisor.startup_wait import Progress
@@ -29,21 +28,10 @@ class SupervisorServer:
     async def start(self) -> None:
         """Listen; the socket is for root only."""
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        self._path.unlink(missing_ok=True)
-        listener = socket.socket(socket.AF_UNIX)
-        # Do not await here: a daemon started by another task would inherit this umask.
-        previous_umask = os.umask(0o177)
-        try:
-            listener.bind(str(self._path))
-        except OSError:
-            listener.close()
-            raise
-        finally:
-            os.umask(previous_umask)
-        self._server = await asyncio.start_unix_server(self._handle_connection, sock=listener)
+        self._server = await asyncio.start_unix_server(self._handle_connection, sock=unix_listener(self._path))
 
     async def restore_socket(self) -> None:
-        """Listen again if the socket file was deleted. Open connections continue. Raises OSError."""
+        """Listen again if the socket file was deleted; connections continue. Raises OSError or Unavailable."""
         if self._server is not None and not self._path.is_socket():
             log.warning("pyswarmd's socket file was deleted; listening again", socket=self._path)
             self._server.close()

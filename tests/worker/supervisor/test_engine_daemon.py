@@ -23,7 +23,7 @@ from pyswarm.common.daemon import engine_sockets
 from pyswarm.common.daemon.engine_sockets import EngineSettings
 from pyswarm.engine import main
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.supervisor import engine_listeners, engine_settings
+from pyswarm.worker.supervisor import engine_settings, listeners
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -134,8 +134,8 @@ def test_only_the_group_may_open_the_socket(paths: NodePaths, is_member: bool, s
         f"import os, socket; os.setgroups({[group.gr_gid] * is_member}); os.setgid(65534); os.setuid(65534); "
         f"socket.socket(socket.AF_UNIX).connect({str(paths.docker_socket)!r})"
     )
-    with engine_listeners.unix_listener(paths.docker_socket):
-        engine_listeners.grant_group_access(paths.docker_socket, group.gr_name)
+    with listeners.unix_listener(paths.docker_socket):
+        listeners.grant_group_access(paths.docker_socket, group.gr_name)
         done = subprocess.run([sys.executable, "-S", "-c", code], capture_output=True, text=True, check=False)
     assert (done.returncode, "PermissionError" in done.stderr) == (status, not is_member)
 
@@ -143,13 +143,13 @@ def test_only_the_group_may_open_the_socket(paths: NodePaths, is_member: bool, s
 def test_an_existing_default_socket_path_is_never_replaced(tmp_path: Path) -> None:
     default_path, ours = tmp_path / "docker.sock", tmp_path / "ours.sock"
     default_path.symlink_to(tmp_path / "theirs")
-    engine_listeners.link(default_path, ours)
-    engine_listeners.unlink(default_path, ours)
+    listeners.link(default_path, ours)
+    listeners.unlink(default_path, ours)
     assert default_path.readlink() == tmp_path / "theirs"
     default_path.unlink()
-    engine_listeners.link(default_path, ours)
+    listeners.link(default_path, ours)
     assert default_path.readlink() == ours
-    engine_listeners.unlink(default_path, ours)
+    listeners.unlink(default_path, ours)
     assert not default_path.is_symlink()
 
 

@@ -20,12 +20,11 @@ from pyswarm.worker.supervisor.node_daemons import NodeDaemons
 pytestmark = pytest.mark.long
 
 DAEMON = f"""
-import json, os, random, signal, sys, sitecustomize
+import json, os, random, signal, sys
 from pathlib import Path
 state = {{
     "is_preloaded": "uvloop" in sys.modules,
     "has_cryptography": "cryptography" in sys.modules,
-    "version": sitecustomize.VERSION,
     "random": random.random(),
     "process": {{
         "command": Path("/proc/self/cmdline").read_text(),
@@ -47,8 +46,7 @@ signal.pause()
 
 @pytest.fixture
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NodeDaemons]:
-    """Its daemons log their state. `sitecustomize` stands for a preloaded module."""
-    (tmp_path / "sitecustomize.py").write_text("VERSION = 'old'")
+    """Its daemons log their state."""
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     node = NodeDaemons(NodePaths(tmp_path))
     for daemon in (node.runtime, node.worker, node.manager):
@@ -94,15 +92,12 @@ async def test_a_forked_daemon_is_adopted_without_a_pid_file_and_reports_its_sta
     await eventually(node.manager.locked.is_set)
 
 
-async def test_a_preforked_process_that_is_outdated_or_dead_is_replaced_by_an_exec(node: NodeDaemons, tmp_path: Path):
+async def test_a_preforked_process_that_has_died_is_replaced_by_an_exec(node: NodeDaemons):
     await node.preload()
     dead = node.worker.preforked.process
     dead.signal(signal.SIGKILL)
     assert await dead.exits_within(10)
-    (tmp_path / "sitecustomize.py").write_text("VERSION = 'upgraded'")
-    for daemon in (node.manager, node.worker):
-        state = await logged_state(daemon)
-        assert (state["is_preloaded"], state["version"], daemon.restarts) == (False, "upgraded", 0)
+    assert ((await logged_state(node.worker))["is_preloaded"], node.worker.restarts) == (False, 0)
     assert dead.is_replaced
 
 

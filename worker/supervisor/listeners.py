@@ -1,4 +1,4 @@
-"""Create the Docker API's listening sockets, and set the permissions of its unix socket."""
+"""Create listening sockets, and set the permissions of the Docker API's unix socket."""
 
 import grp
 import os
