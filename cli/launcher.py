@@ -17,14 +17,29 @@ def main() -> None:
     # Registered first, so it runs last: after threads have ended, and after the exit handlers of libraries.
     atexit.register(_exit_without_teardown, statuses)
 
-    from pyswarm.cli.main import main as run_command
-
     try:
+        from pyswarm.cli.main import main as run_command
+
         run_command()
     except SystemExit as request:
         if isinstance(request.code, int):
             statuses.append(request.code)
         raise
+    except Exception as error:
+        root = os.path.dirname(os.path.dirname(__file__))
+        if _is_unbuilt_clone(root):
+            error.add_note(
+                f"The sources in {root} are newer than the code that is generated from them, as after `git pull`. "
+                "Run `make build` there. On a node, `pyswarm doctor` then says whether its daemons need a restart."
+            )
+        raise
+
+
+def _is_unbuilt_clone(root: str) -> bool:
+    if not os.path.exists(f"{root}/Makefile"):
+        return False
+    times = {entry.name: entry.stat().st_mtime for entry in os.scandir(f"{root}/proto/v1")}
+    return any(times[name] > times.get(name.replace(".proto", "_pb2.py"), 0) for name in times)
 
 
 def _exit_without_teardown(statuses: list[int]) -> None:

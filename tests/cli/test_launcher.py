@@ -1,7 +1,9 @@
 """The console script's shortcuts at the interpreter's start and exit change nothing that a command can observe."""
 
+import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -34,3 +36,20 @@ sys.exit(3)
 def test_other_exits_are_reported_by_python(command: str) -> None:
     status, _, errors = launch(command)
     assert (status, errors.endswith("it failed\n")) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("is_clone", "generated_at", "is_advised"), [(True, 1, True), (True, 3, False), (False, 1, False)]
+)
+def test_a_crash_in_a_clone_with_outdated_generated_code_advises_a_build(
+    tmp_path: Path, is_clone: bool, generated_at: int, is_advised: bool
+) -> None:
+    (tmp_path / "proto/v1").mkdir(parents=True)
+    for name, modified_at in {"types.proto": 2, "types_pb2.py": generated_at}.items():
+        (tmp_path / "proto/v1" / name).touch()
+        os.utime(tmp_path / "proto/v1" / name, (modified_at, modified_at))
+    if is_clone:
+        (tmp_path / "Makefile").touch()
+    _, _, errors = launch(f"sys.modules['pyswarm.cli.launcher'].__file__ = '{tmp_path}/cli/launcher.py'; sys.new_field")
+    assert "AttributeError" in errors
+    assert ("Run `make build`" in errors) == is_advised
