@@ -25,8 +25,10 @@ from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import types_pb2
+from pyswarm.proto.version import VERSION
 
 FORMAT_1_RELEASE, FORMAT_2_RELEASE, FORMAT_3_RELEASE = "7de8cba", "7e450e6c", "f4c4e27c"
+FORMAT_4_RELEASE = "6106a13d"
 IMAGE = f"{REGISTRY}/web:1"
 NEW = ("pyswarm",)
 LONE_PORT, OWN_PORT = 8081, 8082
@@ -334,6 +336,41 @@ def test_a_route_and_a_cluster_volume_keep_serving_during_the_upgrade(walk: Upgr
     assert [client.get(ROWS_URL).body for client in clients] == [rows] * len(hosts)
     assert walk.containers() == before
     wait_for_standby(cluster, "vault_data")
+
+
+@pytest.mark.parametrize("versions", [FORMAT_4_RELEASE], indirect=True)
+def test_either_pyswarmd_supervises_daemons_of_the_other_version(
+    versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    lab = Lab.create(f"u{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("labs"))
+    cluster, host = Cluster(lab), lab.host("m1")
+
+    def doctor() -> str:
+        return " ".join(host.run("pyswarm", "doctor", check=False).stdout.split())
+
+    def pids() -> list[int]:
+        return [daemon_pid(host, f"pyswarm-{name}") for name in ("runtime", "worker", "manager")]
+
+    try:
+        release.install(versions[0], host)
+        lab.start_network()
+        lab.form_cluster()
+        release.install(versions[1], host)
+        assert "the daemons run an earlier release" in doctor()
+        host.run("kill", "-9", str(daemon_pid(host, "pyswarm-worker")))
+        cluster.until(lambda: cluster.nodes()[0]["EngineVersion"] == VERSION, "the old pyswarmd to start a new worker")
+
+        before = pids()
+        host.run("kill", "-9", *host.run("pgrep", "--full", "pyswarm.worker.node").stdout.split())
+        cluster.until(lambda: "some daemons (pyswarm-runtime, " in doctor(), "the new pyswarmd to adopt the daemons")
+        cluster.until(lambda: cluster.nodes()[0]["Conditions"] == "RestartRequired", "the old manager to show it")
+        assert pids() == before
+
+        release.upgrade(versions[1], cluster, "m1")
+        cluster.until(lambda: cluster.nodes()[0]["Conditions"] == "", "the condition to clear")
+        assert "RestartRequired" not in doctor()
+    finally:
+        lab.down()
 
 
 @pytest.mark.parametrize("versions", [FORMAT_1_RELEASE, FORMAT_2_RELEASE], indirect=True)
