@@ -32,6 +32,11 @@ class ServiceRow(Struct, frozen=True):
         return self.service.spec
 
     @property
+    def completed_replicas(self) -> int:
+        """How many of the `desired` replicas exited with status 0 and are not restarted. A job has `completed`."""
+        return 0 if self.health is None or self.spec.mode.is_job else self.health.completed
+
+    @property
     def is_at_autoscale_max(self) -> bool:
         """Whether the autoscaler can add no more replicas. `desired` is its current count."""
         autoscale = self.service.spec.autoscale

@@ -5,14 +5,18 @@ from typing import TypeVar
 
 from msgspec import Struct
 
+from pyswarm.cli.client.control import row_with_status
 from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.table import natural_key
 from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.health import HealthReason
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.v1 import overview_pb2 as pb
 
 T = TypeVar("T")
+
+_SETTLED = (HealthReason.READY, HealthReason.EXITED, HealthReason.SCALED_TO_ZERO)
 
 
 class ClusterState(Struct, frozen=True):
@@ -25,8 +29,10 @@ class ClusterState(Struct, frozen=True):
     service_tasks: Mapping[str, TaskCounts] = {}
 
     @property
-    def has_failures(self) -> bool:
-        return any(counts.failed or counts.restarts for counts in self.service_tasks.values())
+    def changes_with_time(self) -> bool:
+        """Whether a count or a service's health can change although no object does."""
+        is_unsettled = any(row.health is None or row.health.reason not in _SETTLED for row in self.services.values())
+        return is_unsettled or any(counts.failed for counts in self.service_tasks.values())
 
 
 def updated(state: ClusterState, response: pb.GetOverviewResponse) -> ClusterState:
@@ -38,7 +44,7 @@ def updated(state: ClusterState, response: pb.GetOverviewResponse) -> ClusterSta
         # An unknown service has entered the viewer's scope, and the complete response that follows will have it.
         row = previous.services.get(status.service_id)
         if service := new_services.get(status.service_id) or (row.service if row else None):
-            rows[service.id] = ServiceRow(service, status.running, status.desired, status.completed)
+            rows[service.id] = row_with_status(service, status)
     nodes, services = _merged(previous.nodes, new_nodes, removed), _merged(previous.services, rows, removed)
     if any(_hostname(previous.nodes.get(id)) != _hostname(node) for id, node in new_nodes.items()):
         nodes = dict(sorted(nodes.items(), key=lambda item: (natural_key(item[1].description.hostname), item[0])))

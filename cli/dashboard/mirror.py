@@ -8,7 +8,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.health import with_health
 from pyswarm.cli.client.overview import get_overview
 from pyswarm.cli.dashboard.change_signal import ChangeSignal
 from pyswarm.cli.dashboard.cluster_state import ClusterState, updated
@@ -103,13 +106,20 @@ class Mirror:
             self._identified_at = now
         # The cluster may have been restored from a backup during an outage, so its versions cannot be compared.
         after_version = 0 if self.outage or viewer != self.viewer else self.state.version
-        all_counts = now - self._counted_at >= RECOUNT_SECONDS and self.state.has_failures
+        all_counts = now - self._counted_at >= RECOUNT_SECONDS and self.state.changes_with_time
         response = await get_overview(self._client.channel, after_version=after_version, all_counts=all_counts)
         if all_counts or response.is_complete:
             self._counted_at = now
 
+        state = updated(self.state, response)
+        # Older managers report no health.
+        if rows := [row for row in state.services.values() if row.health is None]:
+            task_list = await self._client.tasks(service_ids=[row.service.id for row in rows])
+            assessed = {row.service.id: row for row in with_health(rows, task_list, now=SYSTEM_CLOCK.now())}
+            state = replace(state, services={**state.services, **assessed})
+
         previous = (self.state, self.viewer, self.warnings, self.outage)
-        self.state, self.viewer, self.warnings, self.outage = updated(self.state, response), viewer, warnings, ""
+        self.state, self.viewer, self.warnings, self.outage = state, viewer, warnings, ""
         self.read_at = SYSTEM_CLOCK.now()
         if previous != (self.state, self.viewer, self.warnings, self.outage):
             self.committed.notify()

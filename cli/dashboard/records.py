@@ -43,14 +43,14 @@ class Restarts(Struct, frozen=True):
     cause: str = ""
     ended_task_id: str = ""
     is_running: bool = False
+    is_crash_loop: bool = False
 
 
 class TaskCounts(Struct, frozen=True):
     """The tasks of a node or a service. Tasks that have ended count only in `failed`.
 
     `pending` tasks wait for a node, `starting` ones have a node, and `stopping` ones are no longer wanted. `failed`
-    counts the failures of the last five minutes. `problem` is the error of the task `problem_task_id`: a pending task,
-    or else the newest failure. The reservations are those of a node's tasks that the viewer may see.
+    counts the failures of the last five minutes. The reservations are those of a node's tasks that the viewer may see.
     """
 
     running: int = 0
@@ -58,15 +58,10 @@ class TaskCounts(Struct, frozen=True):
     starting: int = 0
     stopping: int = 0
     failed: int = 0
-    problem: str = ""
-    problem_task_id: str = ""
     reserved_nano_cpus: int = 0
     reserved_memory_bytes: int = 0
     up_to_date: int = 0
     """The running tasks of a service that have its current spec version."""
-    not_serving: int = 0
-    port_problem: str = ""
-    """The reason why `not_serving` of the service's running tasks do not accept connections on a port."""
     restarts: Restarts | None = None
 
 

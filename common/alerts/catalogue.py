@@ -13,12 +13,12 @@ from typing import Final, Literal, NamedTuple
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.routes import EXPIRING_DAYS
 from pyswarm.proto.model.alerts import CAUSE_SEPARATOR, Alert
+from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS, FAILURES_MAX
 
 # The thresholds of the expressions below and of the managers' predicates.
-WINDOW_SECONDS: Final = 15 * 60
+WINDOW_SECONDS: Final = FAILURE_WINDOW_SECONDS
 RATE_WINDOW_SECONDS: Final = 5 * 60
 LEADER_CHANGES_MAX: Final = 3
-FAILURES_MAX: Final = 3
 OOM_KILLS_MAX: Final = 1
 SLOW_FSYNC_SECONDS: Final = 0.1
 DISK_RATIO_MAX: Final = 0.9
@@ -166,7 +166,7 @@ _RULES: Final = (
     AlertRule(
         "PyswarmReplicasMissing",
         "warning",
-        "pyswarm_service_replicas_desired - pyswarm_service_replicas_running > 0",
+        "pyswarm_service_replicas_missing > 0",
         "10m",
         "Service {service} lacks {value} of its replicas.",
         _WHY_SERVICE,
@@ -408,6 +408,15 @@ _RULES: Final = (
         "The proxy on node {node} has not loaded the current routes, and still serves older ones.",
         "pyswarm route ls",
         hold_seconds=120,
+    ),
+    AlertRule(
+        "PyswarmRouteDown",
+        "critical",
+        "pyswarm_route_up == 0",
+        "2m",
+        "{protocol}://{host}{path} is down.",
+        _WHY_SERVICE,
+        hold_seconds=60,
     ),
     AlertRule(
         "PyswarmRouteErrors",

@@ -14,16 +14,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.task_json import task_error
-from pyswarm.common.rules.served_ports import PortCheck, describe_unserved
+from pyswarm.common.rules.served_ports import PortCheck, PortProblem, describe_unserved, port_problem
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES, STABLE_SECONDS, SlotHealth, assess_slot
 from pyswarm.common.rules.task_waits import wait_reason
-from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
+from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS, FAILURES_MAX, HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import JobStatus, Service, Task
 from pyswarm.proto.model.states import JobState, TaskState, UpdateState
-
-FAILURE_WINDOW_SECONDS: Final = 15 * 60
-FAILURES_MAX: Final = 3
-"""A service with more failures than this within the window is unstable, even while all its replicas serve."""
 
 _TASKS_PER_STEP: Final = 2_000
 _SLOTS_PER_STEP: Final = 100
@@ -55,7 +51,7 @@ class Assessment(Struct, frozen=True):
 
     `slots` leaves out the steady slots, whose only live task serves and has run for `STABLE_SECONDS`. `steady` has
     these tasks. `failed` are the failed tasks of any version and age, and `recent_failures` those of the current
-    version and run within `FAILURE_WINDOW_SECONDS`.
+    version and run within `FAILURE_WINDOW_SECONDS`. `port_problem` counts the running tasks that do not serve a port.
     """
 
     health: ServiceHealth
@@ -63,6 +59,7 @@ class Assessment(Struct, frozen=True):
     steady: Sequence[Task]
     failed: Sequence[Task]
     recent_failures: Sequence[Task]
+    port_problem: PortProblem | None
 
     @property
     def is_restarting(self) -> bool:
@@ -100,7 +97,7 @@ def assess_in_steps(
             # Nearly all tasks of a large service are steady, and cost only this test.
             if (
                 status.state is running is task.desired_state
-                and 0 < status.running_at <= stable_before
+                and (status.running_at or status.timestamp) <= stable_before
                 and not (status.is_shut or key in steady or task.node_id in lost_node_ids)
                 and not (ports.targets and ports.unserved(task))
             ):
@@ -122,7 +119,9 @@ def assess_in_steps(
         if count % _SLOTS_PER_STEP == 0:
             yield
     recent = [task for task in failed if _is_recent_failure(service, task, now)]
-    facts = Assessment(ServiceHealth(), slots, list(steady.values()), failed, recent)
+    if problem := port_problem(service, (task for slot in slots for task in slot.live)):
+        problem = replace(problem, running=problem.running + len(steady))
+    facts = Assessment(ServiceHealth(), slots, list(steady.values()), failed, recent, problem)
     return replace(facts, health=_service_health(service, facts, desired, ports))
 
 
@@ -167,7 +166,8 @@ def _service_health(service: Service, facts: Assessment, desired: int, ports: Po
     is_updating = service.update_status.state in _ACTIVE_UPDATES
     if is_updating and health.reason in (HealthReason.STARTING, HealthReason.READY):
         health = replace(health, reason=HealthReason.UPDATING, message=f"it is being updated, and {health.message}")
-    return replace(health, serving=serving, missing=missing)
+    completed = sum(slot.reason is HealthReason.EXITED for slot in facts.slots)
+    return replace(health, serving=serving, missing=missing, completed=completed)
 
 
 def _troubled_health(troubled: Sequence[SlotHealth], serving: int, desired: int, ports: PortCheck) -> ServiceHealth:

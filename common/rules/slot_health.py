@@ -25,7 +25,7 @@ PENDING_SECONDS: Final = 15.0
 """A task that has had no node for this long fits nowhere."""
 
 STARTING_SECONDS: Final = 300.0
-"""Any other task is overdue if it is not ready after this long."""
+"""Any other task that is not ready is overdue once its state has not advanced for this long."""
 
 PAUSED_UPDATES: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 _ENDED_UPDATES: Final = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
@@ -44,22 +44,23 @@ class Restarts(Struct, frozen=True, gc=False):
 
 
 class SlotHealth(Struct, frozen=True, gc=False):
-    """`task` is the slot's newest live task or, without one, its last task.
+    """`task` is the newest of the slot's `live` tasks or, without one, its last task.
 
     A STARTING slot can be expected to serve without help, and a DOWN one cannot. A DEGRADED one serves only some of its
     ports. `is_serving` means that a task of the slot takes requests now, and `is_filled` that the slot is not missing:
     it has completed, or has a ready task that is not part of a crash loop. Both may be due to a task older than `task`.
-    `lost_node_id` is the lost node on which the slot last had a task, unless it has been given another node since.
+    `node_id` is the last node to which a task of the slot was assigned.
     """
 
     state: HealthState
     reason: HealthReason
     since: float
     task: Task
+    live: Sequence[Task]
     restarts: Restarts
-    is_serving: bool = False
-    is_filled: bool = False
-    lost_node_id: str = ""
+    is_serving: bool
+    is_filled: bool
+    node_id: str
 
 
 def assess_slot(
@@ -68,32 +69,21 @@ def assess_slot(
     """`tasks` are those of one slot, oldest first."""
     live = [task for task in tasks if task.is_live]
     task = live[-1] if live else tasks[-1]
-    restarts = restarts_before(service, tasks, task)
+    restarts = _restarts(service, tasks, task)
     ready = [t for t in live if is_ready(t) and t.node_id not in lost_node_ids]
-    node_id = next((t.node_id for t in reversed(tasks) if t.node_id), "")
+    is_serving = any(map(ports.serves_any, ready))
     if not live and (final := _final_state(service, task)) is not None:
-        state, reason = final
-        since = task.status.timestamp
-    elif is_crash_looping(task, restarts, now=now):
-        state, reason = HealthState.CRASH_LOOP, HealthReason.KEEPS_EXITING
-        since = restarts.exits[-1].status.timestamp
-        ready_before = [t for t in ready if t is not task]
-        is_serving = any(map(ports.serves_any, ready))
-        return SlotHealth(state, reason, since, task, restarts, is_serving, is_filled=bool(ready_before))
+        state, reason, since = *final, task.status.timestamp
+    elif restarts.crashes >= CRASH_LOOP_EXITS and not (task.state is TaskState.RUNNING and now >= stable_at(task)):
+        state, reason, since = HealthState.CRASH_LOOP, HealthReason.KEEPS_EXITING, _first_crash_at(restarts)
+        ready = [t for t in ready if t is not task]
     elif ready:
         state, reason, since = _ready_state(ready, restarts, ports, now)
     else:
         state, reason, since = _waiting_state(service, tasks, task, restarts, lost_node_ids, now)
-    return SlotHealth(
-        state,
-        reason,
-        since,
-        task,
-        restarts,
-        is_serving=any(map(ports.serves_any, ready)),
-        is_filled=bool(ready) or state is HealthState.COMPLETED,
-        lost_node_id=node_id if node_id and node_id in lost_node_ids else "",
-    )
+    is_filled = bool(ready) or state is HealthState.COMPLETED
+    node_id = next((t.node_id for t in reversed(tasks) if t.node_id), "")
+    return SlotHealth(state, reason, since, task, live, restarts, is_serving, is_filled, node_id)
 
 
 def is_ready(task: Task) -> bool:
@@ -106,28 +96,27 @@ def stable_at(task: Task) -> float:
     return _running_since(task) + STABLE_SECONDS
 
 
-def is_crash_looping(task: Task, restarts: Restarts, *, now: float) -> bool:
-    is_stable = task.state is TaskState.RUNNING and now >= stable_at(task)
-    return restarts.crashes >= CRASH_LOOP_EXITS and not is_stable
-
-
-def restarts_before(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
+def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
     """Return the exits that led to `task`, which is one of a slot's `tasks`, including its own if it has ended."""
     exits: list[Task] = []
-    oldest, is_exhausted = task, True
     for earlier in reversed(tasks[: tasks.index(task) + 1]):
-        if earlier.status.node_condition or (earlier is task and task.is_live):
+        if earlier.is_live or earlier.status.node_condition:
             continue  # a task that failed because of its node says nothing about the service
         is_same_run = (earlier.spec_version, earlier.job_iteration) == (task.spec_version, task.job_iteration)
         if not (is_same_run and _was_unplanned_exit(service, earlier)):
-            is_exhausted = False
             break
-        exits.append(oldest := earlier)
+        exits.append(earlier)
     crashes = next((index for index, exit in enumerate(exits) if _ran_stably(exit)), len(exits))
     # A short task history drops earlier exits, but only the replacement of an exited task has a start delay.
-    follows_exit = is_exhausted and oldest is tasks[0] and oldest.start_after > oldest.created_at > 0
+    oldest = exits[-1] if exits else task
+    is_cut_off = oldest is tasks[0]
+    follows_exit = is_cut_off and oldest.start_after > oldest.created_at > 0
     crashes += follows_exit and crashes == len(exits) and not _is_periodic(service)
-    return Restarts(tuple(exits), crashes, is_minimum=is_exhausted and (follows_exit or oldest.attempt > 0))
+    return Restarts(tuple(exits), crashes, is_minimum=follows_exit or (is_cut_off and oldest.attempt > 0))
+
+
+def _first_crash_at(restarts: Restarts) -> float:
+    return restarts.exits[: restarts.crashes][-1].status.timestamp
 
 
 def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReason] | None:
@@ -153,7 +142,8 @@ def _ready_state(
         return HealthState.SERVING, HealthReason.RESTARTED if has_restarted else HealthReason.READY, since
     if now - since < PORT_WAIT_SECONDS:
         return HealthState.STARTING, HealthReason.PORT_NOT_SERVED, since
-    return HealthState.DEGRADED if ports.serves_any(task) else HealthState.DOWN, HealthReason.PORT_NOT_SERVED, since
+    state = HealthState.DEGRADED if ports.serves_any(task) else HealthState.DOWN
+    return state, HealthReason.PORT_NOT_SERVED, max(since, task.updated_at)
 
 
 def _waiting_state(
@@ -162,7 +152,7 @@ def _waiting_state(
     """Return the state of a slot that has no ready task, and is neither given up nor in a crash loop."""
     previous = tasks[-2] if len(tasks) > 1 and task is tasks[-1] else task
     since = task.created_at if task.state < TaskState.RUNNING else task.status.timestamp
-    waited_seconds = now - max(since, task.start_after)
+    waited_seconds = now - max(since, task.status.timestamp, task.start_after)
     if task.state is TaskState.RUNNING and task.status.is_shut:
         state = HealthState.STARTING if waited_seconds < STARTING_SECONDS else HealthState.DOWN
         return state, HealthReason.NOT_READY, max(since, task.updated_at)

@@ -4,8 +4,13 @@ States and reasons cross the API as strings, so that a client can show one that 
 """
 
 from enum import StrEnum
+from typing import Final
 
 from pyswarm.proto.model.strict import Struct
+
+FAILURE_WINDOW_SECONDS: Final = 15 * 60
+FAILURES_MAX: Final = 3
+"""A service with more failures than this within the window is unstable, even while all its replicas serve."""
 
 
 class HealthState(StrEnum):
@@ -48,7 +53,8 @@ class ServiceHealth(Struct, frozen=True, omit_defaults=True, gc=False):
     """`message` is the reason as a sentence. `cause` quotes an error, usually of the task `task_id`, or is "".
 
     `since` is when the state began, as far as the stored tasks show. `serving` counts the slots that take requests
-    now, and `missing` the desired slots that neither keep a ready task running nor have completed.
+    now, `completed` those whose task exited with status 0 for good, and `missing` the other desired slots that do not
+    keep a ready task running.
     """
 
     state: str = ""
@@ -59,6 +65,7 @@ class ServiceHealth(Struct, frozen=True, omit_defaults=True, gc=False):
     since: float = 0.0
     serving: int = 0
     missing: int = 0
+    completed: int = 0
 
     @property
     def is_problem(self) -> bool:

@@ -155,7 +155,12 @@ class AlertWorld:
         self.put(replace(task, attempt=attempt, status=replace(task.status, running_at=running_at)))
 
     def add_proxy(self, spec: ServiceSpec, *, nodes: int) -> None:
-        """Add a routed service, and the proxy with the running tasks proxy0, proxy1 and so on."""
+        """Add a routed service, and the proxy with the running tasks proxy0, proxy1 and so on.
+
+        A service other than web gets one running task, `routed0`.
+        """
+        if spec.name != "web":
+            self.put(a_task("routed0", service=spec.name, node="m1"))
         self.put(PROXY, a_service(spec.name, spec=spec), *(proxy_node(number) for number in range(1, nodes + 1)))
         for _ in ("network", "service"):
             plan = plan_proxy(self.view, new_id=SYSTEM_ENTROPY.new_id, now=self.now)
@@ -187,7 +192,7 @@ class AlertWorld:
         metrics, expiry = ca_metrics(self.view), self.certificate_expiry.get
         list(
             fill_cluster_metrics(
-                metrics, self.view, rights=UNRESTRICTED, outcomes=self.outcomes, certificate_expiry=expiry
+                metrics, self.view, rights=UNRESTRICTED, outcomes=self.outcomes, certificate_expiry=expiry, now=self.now
             )
         )
         usage = usage_pb2.GetUsageResponse(

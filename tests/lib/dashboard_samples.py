@@ -10,6 +10,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli.client.health import with_health
 from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.pages import Request, needs
 from pyswarm.cli.dashboard.records import ClusterView, Result, TaskCounts, Usage
@@ -328,7 +329,6 @@ def _counts(tasks: list[Task]) -> TaskCounts:
         starting=states.total() - running - pending,
         failed=failed,
         up_to_date=running // 2,
-        problem=NO_ROOM if pending else "task: non-zero exit (137): out of memory" if failed else "",
         reserved_nano_cpus=running * 5 * 10**8,
         reserved_memory_bytes=running * GIB // 2,
     )
@@ -340,17 +340,17 @@ def _cluster(nodes: list[Node], services: list[Service], tasks: list[Task]) -> S
         groups[task.service_id].append(task)
         groups.get(task.node_id, []).append(task)
     counts = {id: _counts(group) for id, group in groups.items()}
+    rows = [
+        ServiceRow(each, counts[each.id].running, sum(t.is_wanted for t in groups[each.id]), each.spec.mode.is_job)
+        for each in services
+    ]
+    by_id = {node.id: node for node in nodes}
     view = ClusterView(
         name="prod",
         viewer=records.Viewer("alice"),
         now=NOW,
-        nodes={node.id: node for node in nodes},
-        services={
-            each.id: ServiceRow(
-                each, counts[each.id].running, sum(t.is_wanted for t in groups[each.id]), each.spec.mode.is_job
-            )
-            for each in services
-        },
+        nodes=by_id,
+        services={row.service.id: row for row in with_health(rows, TaskList(tuple(tasks), {}, by_id, {}), now=NOW)},
         node_tasks=counts,
         service_tasks=counts,
     )

@@ -7,6 +7,7 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run, run_query
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands.services.ls import echo_services, with_problems_assessed
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -23,7 +24,7 @@ from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
-from pyswarm.cli.view.services.service_rows import SERVICE_COLUMNS, STACK_COLUMNS, service_row, stack_rows
+from pyswarm.cli.view.services.service_rows import STACK_COLUMNS, stack_rows
 from pyswarm.proto.errors import NotFound, SwarmError
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
@@ -106,9 +107,9 @@ def services_of_stack(settings: Settings, filters: Sequence[str], format_: str, 
 
     async def find() -> list[ServiceRow]:
         async with connect(settings) as client:
-            return filter_services(await _services(client, name), criteria)
+            return await with_problems_assessed(client, filter_services(await _services(client, name), criteria))
 
-    echo_list([service_row(row) for row in run_query(find())], SERVICE_COLUMNS, format_=format_, quiet=quiet)
+    echo_services(run_query(find()), format_=format_, quiet=quiet)
 
 
 @stack.command("rm", help="Remove one or more stacks.")

@@ -166,7 +166,8 @@ def _problem_item(problem: _Problem) -> h.Node:
 def _totals(view: ClusterView, request: Request, rows: Sequence[ServiceRow], unhealthy: int, usage: Usage) -> h.Node:
     ready = sum(node.status.state is NodeState.READY for node in view.nodes.values())
     long_running = [row for row in rows if not row.service.spec.mode.is_job]
-    running, desired = sum(row.running for row in long_running), sum(row.desired for row in long_running)
+    running = sum(row.running for row in long_running)
+    desired = sum(row.desired - row.completed_replicas for row in long_running)
     # Nodes without a sample are also left out of the capacity, so that they do not count as idle.
     samples = [sample for sample in usage.nodes.values() if sample.HasField("usage")]
     cpu = Gauge(sum(s.usage.cpu_cores for s in samples), sum(s.cpu_total_cores for s in samples))

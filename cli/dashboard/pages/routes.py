@@ -97,12 +97,16 @@ def _routes(view: ClusterView, request: Request, overview: RouteOverview) -> h.N
         report
         for report in routes_of_stack(view, overview, request.stack)
         if ui.matches(request.query, route_url(report.route), report.service_name)
-        and (request.show != "problems" or report.port_problem or route_status(report, view.now).is_problem)
+        and (request.show != "problems" or _backend_problem(report) or route_status(report, view.now).is_problem)
     ]
     if not reports:
         return ui.no_matches(request, "routes")
     rows = [_row(report, view.now) for report in ui.page_of(reports, request)]
     return [ui.table(_COLUMNS, rows), ui.pager(request, len(reports))]
+
+
+def _backend_problem(report: RouteReport) -> str:
+    return report.port_problem.replace("\n", ". ") or report.outage
 
 
 def _row(report: RouteReport, now: float) -> h.Node:
@@ -111,14 +115,14 @@ def _row(report: RouteReport, now: float) -> h.Node:
         [route_link(route, report.published_port), h.span(".muted")[" exact"] if route.is_exact_path else None],
         [
             h.a(href=service_url(report.service_name))[service_and_port(report.service_name, route.target_port)],
-            [" ", ui.badge(Status("bad", "Not serving"))] if report.port_problem else None,
+            [" ", ui.badge(Status("bad", "Not serving"))] if _backend_problem(report) else None,
         ],
         *_traffic_cells(report),
         ui.badge(status),
         _expiry(report.certificate, now),
         certificate_source(report),
         [
-            ui.with_code(" ".join(filter(None, (report.port_problem.replace("\n", ". "), status.detail)))),
+            ui.with_code(" ".join(filter(None, (_backend_problem(report), status.detail)))),
             h.div[options] if (options := options_text(route)) else None,
         ],
     ]

@@ -81,6 +81,8 @@ def replicas(row: ServiceRow) -> h.Node:
     if spec.mode.is_job:
         total = job_total(spec) or row.completed + row.desired
         return [f"{row.completed:,}/{total:,} ", h.span(".muted")["completed"]]
+    if row.completed_replicas and not row.running:
+        return [f"{row.completed_replicas:,}/{row.desired:,} ", h.span(".muted")["completed"]]
     note = "global" if spec.mode.is_per_node else ""
     if spec.autoscale is not None:
         note = f"auto {spec.autoscale.min_replicas}-{spec.autoscale.max_replicas}"

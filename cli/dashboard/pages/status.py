@@ -1,9 +1,9 @@
 """Summarize a service, task or node as one status. Each tone has a shape and a colour in the style sheet."""
 
+from collections.abc import Mapping
 from typing import Final, Literal
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages.figures import count
 from pyswarm.cli.dashboard.records import Restarts, TaskCounts
@@ -12,16 +12,33 @@ from pyswarm.cli.view.cluster.nodes import network_problems
 from pyswarm.cli.view.services.tasks import state_name
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.task_waits import wait_reason
+from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.states import Availability, JobState, NodeState, Reachability, TaskState, UpdateState
+from pyswarm.proto.model.states import Availability, NodeState, Reachability, TaskState, UpdateState
 
 Tone = Literal["ok", "done", "busy", "idle", "warn", "bad"]
 
-_UNSTABLE_FAILURES: Final = 3
-"""A service with this many recent failures is a problem even if all replicas are running: it may be crash-looping."""
-_UNSTABLE_RESTARTS: Final = 2
 _UPDATES: Final = {UpdateState.UPDATING: "Updating", UpdateState.ROLLBACK_STARTED: "Rolling back"}
 _PAUSES: Final = {UpdateState.PAUSED: "Update paused", UpdateState.ROLLBACK_PAUSED: "Rollback paused"}
+_TONES: Final[Mapping[str, Tone]] = {
+    HealthState.STARTING: "busy",
+    HealthState.SERVING: "ok",
+    HealthState.COMPLETED: "done",
+    HealthReason.UPDATING: "busy",
+    HealthReason.JOB_RUNNING: "busy",
+    HealthReason.SCHEDULED: "idle",
+    HealthReason.SCALED_TO_ZERO: "idle",
+}
+"""The tone of a service without a problem, by its reason or else its state."""
+_LABELS: Final[Mapping[str, str]] = {
+    HealthReason.HELD: "Waiting",
+    HealthReason.UNSTABLE: "Unstable",
+    HealthReason.SCALED_TO_ZERO: "No replicas",
+    HealthReason.SCHEDULED: "Scheduled",
+    HealthReason.JOB_RUNNING: "Running",
+    HealthReason.JOB_FAILED: "Failed",
+}
+"""The reasons that say more than their state."""
 
 
 class Status(Struct, frozen=True):
@@ -38,59 +55,26 @@ class Status(Struct, frozen=True):
 
 
 def service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
-    status = _service_status(row, tasks)
-    if not status.is_problem or status.ended_task_id or not tasks.failed or tasks.pending:
-        return status
-    return replace(status, ended_task_id=tasks.problem_task_id)
-
-
-def _service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
-    service, update, restarts = row.service, row.service.update_status, tasks.restarts
-    if service.hold is not None:
-        return Status("warn" if service.hold.remedy else "busy", "Waiting", service.hold.why)
-    if service.spec.mode.is_job:
-        return _job_status(service, tasks)
-    degraded_tone: Tone = "bad" if row.running == 0 < row.desired else "warn"
-    if update.state in _PAUSES:
-        return Status(degraded_tone, _PAUSES[update.state], update.message)
-    if tasks.port_problem and update.state not in _UPDATES:
-        return Status("bad" if tasks.not_serving >= row.running else "warn", "Not serving", tasks.port_problem)
-    if restarts and not restarts.is_running and not (tasks.pending and tasks.problem):
-        return _restart_status(degraded_tone, _UPDATES.get(update.state, "Restarting"), restarts)
-    if row.running < row.desired and tasks.problem:
-        label = _UPDATES.get(update.state) or ("Degraded" if row.running else "Down")
-        return Status(degraded_tone, label, tasks.problem)
-    if update.state in _UPDATES:
-        return Status("busy", _UPDATES[update.state])
-    if row.running < row.desired:
-        if tasks.starting or tasks.pending:
-            return Status("busy", "Starting")
-        return Status(degraded_tone, "Degraded" if row.running else "Down", f"{row.running} of {row.desired} tasks run")
-    if row.desired == 0:
-        return Status("idle", "No replicas")
-    if restarts and restarts.count >= _UNSTABLE_RESTARTS:
-        return _restart_status("warn", "Unstable", restarts)
-    if tasks.failed >= _UNSTABLE_FAILURES:
-        return Status("warn", "Unstable", f"{count(tasks.failed, 'failure')} in 5 minutes: {tasks.problem}")
-    return Status("ok", "Running")
+    health, update = row.health, row.service.update_status.state
+    assert health is not None, "the mirror assesses the services of older managers"
+    label = _LABELS.get(health.reason) or health.state.capitalize()
+    if health.reason in (HealthReason.UPDATING, HealthReason.UPDATE_PAUSED):
+        label = (_UPDATES | _PAUSES).get(update, label)
+    elif (schedule := row.spec.schedule) is not None and schedule.suspended and not row.service.job_status.is_active:
+        label = "Suspended"
+    if not health.is_problem:
+        tone = _TONES.get(health.reason) or _TONES.get(health.state, "idle")
+        return Status(tone, label, health.cause)
+    tone = "warn" if health.serving else "bad"
+    if tasks.restarts and tasks.restarts.ended_task_id == health.task_id:
+        return _restart_status(tone, label, tasks.restarts)
+    has_ended = health.reason in (HealthReason.KEEPS_EXITING, HealthReason.GIVEN_UP, HealthReason.UNSTABLE)
+    return Status(tone, label, health.text, health.task_id if has_ended else "")
 
 
 def is_updating(service: Service) -> bool:
     """Return whether an update or a rollback has begun and not finished. It may be paused."""
     return service.update_status.state in _UPDATES or service.update_status.state in _PAUSES
-
-
-def _job_status(service: Service, tasks: TaskCounts) -> Status:
-    job, schedule = service.job_status, service.spec.schedule
-    if job.state is JobState.FAILED:
-        return Status("bad", "Failed", job.message or tasks.problem)
-    if job.is_active and tasks.pending and tasks.problem:
-        return Status("warn", "Pending", tasks.problem)
-    if job.is_active:
-        return _restart_status("warn", "Retrying", tasks.restarts) if tasks.restarts else Status("busy", "Running")
-    if schedule is not None:
-        return Status("idle", "Suspended" if schedule.suspended else "Scheduled")
-    return Status("done", "Complete") if job.state is JobState.COMPLETE else Status("busy", "Starting")
 
 
 def task_status(task: Task, node: Node | None, restarts: Restarts | None = None) -> Status:
@@ -107,13 +91,13 @@ def task_status(task: Task, node: Node | None, restarts: Restarts | None = None)
     if not task.is_wanted:
         return Status("idle", "Stopping", detail or task.stop_why)
     if state is TaskState.RUNNING:
-        if restarts and restarts.count >= _UNSTABLE_RESTARTS:
-            return _restart_status("warn", "Unstable", restarts, detail)
+        if restarts and restarts.is_crash_loop:
+            return _restart_status("warn", "Crash loop", restarts, detail)
         tone: Tone = "busy" if task.status.is_shut else "ok"
         label = "Not ready" if task.status.is_shut else label
         return _restart_status(tone, label, restarts, detail) if restarts else Status(tone, label, detail)
     if restarts:
-        return _restart_status("bad", "Restarting", restarts, detail)
+        return _restart_status("bad", "Crash loop" if restarts.is_crash_loop else "Restarting", restarts, detail)
     # Older managers report no restarts. The state READY only means that the task has been prepared.
     if task.desired_state is TaskState.READY and task.start_after > task.status.timestamp:
         return Status("warn", "Restarting", detail)

@@ -44,6 +44,8 @@ class RouteReport(Struct, frozen=True):
     is_pending: bool = False
     published_port: int = 0
     traffic: tuple[RouteTraffic, ...] = ()
+    outage: str = ""
+    """Why no task serves the route, if none does."""
 
     @property
     def url(self) -> str:
@@ -134,6 +136,13 @@ def port_warnings(reports: Iterable[RouteReport]) -> list[str]:
     )
 
 
+def outage_warnings(reports: Iterable[RouteReport]) -> list[str]:
+    """Return one warning for each service with a route that is down, unless `port_warnings` has the cause."""
+    down = [report for report in reports if report.outage and not report.port_problem]
+    first = {report.service_name: report for report in reversed(down)}
+    return [f"{item.url} is down: {item.outage}\nSee `pyswarm why {name}`." for name, item in sorted(first.items())]
+
+
 def filter_routes(reports: Iterable[RouteReport], filters: Filters, now: float) -> list[RouteReport]:
     return [
         report
@@ -164,6 +173,7 @@ def route_row(report: RouteReport, now: float) -> Row:
         "Error": certificate.error,
         "Remedy": certificate_remedy(report, now),
         "PortProblem": report.port_problem.partition("\n")[0],
+        "Outage": report.outage,
         "Options": options_text(route),
         **traffic_row(report.traffic),
     }

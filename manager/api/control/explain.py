@@ -43,20 +43,20 @@ def explain(
     if not name:
         raise InvalidArgument("nothing to explain", remedy="Name a task, a service or a node.")
     with rights.masking_errors():
-        explanation = _explain(snapshot, name, commits, rights, autoscale_status)
+        explanation = _explain(snapshot, name, commits, rights, autoscale_status, now)
     if (service := snapshot.service(explanation.id)) is not None and service.spec.endpoint_spec.routes:
         explanation = with_route_facts(snapshot, explanation, now=now)
     return explanation if rights.scope is None else _masked(explanation, rights)
 
 
 def _explain(
-    snapshot: Snapshot, name: str, commits: Commits, rights: Rights, autoscale_status: AutoscaleStatusOf
+    snapshot: Snapshot, name: str, commits: Commits, rights: Rights, autoscale_status: AutoscaleStatusOf, now: float
 ) -> Explanation:
     """Look the name up in the caller's view, but explain with the full `snapshot`: placement depends on all stacks."""
     view = view_of(snapshot, rights)
     service = view.service(name) or view.service_by_name(name)
     if service is not None:
-        return explain_service(snapshot, service, commits, autoscale_status(service.id))
+        return explain_service(snapshot, service, commits, autoscale_status(service.id), now)
     task = None if nodes_named(view, name) else resolve_task(view, name)
     if task is not None:
         return explain_task(snapshot, task, commits)
@@ -68,7 +68,7 @@ def _explain(
         pass
     try:
         service = one_service(view, name)
-        return explain_service(snapshot, service, commits, autoscale_status(service.id))
+        return explain_service(snapshot, service, commits, autoscale_status(service.id), now)
     except NotFound:
         is_stack = any(service.stack == name for service in view.services())
         remedy = "`pyswarm service ps SERVICE`, `service ls` and `node ls` list them."

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
@@ -40,7 +40,8 @@ from pyswarm.manager.api.explain.volume_waits import (
     volume_node_groups,
 )
 from pyswarm.manager.core.allocator.addresses import full_network_name
-from pyswarm.manager.core.health.counts import service_counts
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget, drain_deadline, starts_first
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling
@@ -57,6 +58,7 @@ from pyswarm.manager.features.autoscaling.decision import AutoscaleStatus
 from pyswarm.manager.features.autoscaling.explanation import autoscaling_of_service
 from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_id
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState, UpdateState
@@ -137,13 +139,18 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
 
 
 def explain_service(
-    snapshot: Snapshot, service: Service, commits: Commits, autoscale_status: AutoscaleStatus | None = None
+    snapshot: Snapshot,
+    service: Service,
+    commits: Commits,
+    autoscale_status: AutoscaleStatus | None = None,
+    now: float = 0.0,
 ) -> Explanation:
     """Explain a service's state: which tasks it has, and why others are missing."""
     counts = service_counts(snapshot, service)
     tasks = snapshot.tasks_of_service(service.id)
-    facts: list[str] = []
-    status = service.update_status
+    assessment = Assessor(snapshot, now=now).assess(service, desired=counts.desired)
+    health, status = assessment.health, service.update_status
+    facts = [f"{health.state}{f' since {utc_time(health.since)}' if health.since else ''}: {health.message}"]
     if status.state is not UpdateState.UNSET:
         facts.append(": ".join(filter(None, update_step_text(status))))
     if service.spec.mode.is_job:
@@ -151,7 +158,7 @@ def explain_service(
         summary = f"run {run.iteration} {enum_text(run.state)}{': ' + run.message if run.message else ''}"
         facts.append(summary if run.iteration else "has not run yet")
     autoscaling = autoscaling_of_service(snapshot, service, autoscale_status)
-    facts += [*autoscaling.facts, *_schedule_facts(service), *_move_facts(snapshot, service, tasks)]
+    facts += [*autoscaling.facts, *_schedule_facts(service), *_move_facts(snapshot, service, tasks, health)]
     waiting = [t for t in tasks if _is_waiting(t)]
     facts += [
         f"{count} pending: {reason}"
@@ -204,7 +211,7 @@ def explain_service(
             )
     if is_retrying(service) or status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
         advice.append(f"Fix it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
-    if is_retrying(service) or (failed and counts.running < counts.desired):
+    if is_retrying(service) or (failed and health.missing) or health.state == HealthState.CRASH_LOOP:
         advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
     conditions = conditions_of_tasks(snapshot, tasks)
     facts += conditions.facts
@@ -219,12 +226,11 @@ def explain_service(
         name = task_name(snapshot, task)
         steps += [HistoryStep(s.index, s.at, f"{name} {s.what}", s.cause) for s in histories[task.id]]
     steps.sort(key=lambda step: (step.index, step.at))
-    unserved = f", but a port is not served by {ports.not_serving}" if (ports := port_problem(service, tasks)) else ""
     return Explanation(
         kind="service",
         id=service.id,
         name=service.spec.name,
-        state=f"{counts.running} of {counts.desired} tasks run{unserved}",
+        state=_service_state(counts, assessment),
         facts=tuple(facts),
         groups=groups,
         steps=tuple(steps[-STEPS_MAX:]),
@@ -269,6 +275,14 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
         steps=history_of(node, commits, _node_names(snapshot)),
         remedies=(*reboot_remedies(snapshot, node), *conditions.remedies, *networks.remedies),
     )
+
+
+def _service_state(counts: ReplicaCounts, assessment: Assessment) -> str:
+    health, ports = assessment.health, assessment.port_problem
+    if health.reason == HealthReason.EXITED:
+        return health.state
+    unserved = f", but a port is not served by {ports.not_serving}" if ports else ""
+    return f"{counts.running} of {counts.desired} tasks run{unserved}"
 
 
 def _dependency_remedies(service: Service) -> tuple[str, ...]:
@@ -325,19 +339,17 @@ def _schedule_facts(service: Service) -> list[str]:
     return lines
 
 
-def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> list[str]:
+def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task], health: ServiceHealth) -> list[str]:
     """Describe the tasks that are marked for a move, and whether the disruption budget allows it."""
     drained = {node.id for node in snapshot.nodes() if is_drained(node)}
     moving = [t for t in tasks if t.is_live and (t.move is not None or t.node_id in drained)]
     if not moving or service.spec.mode.replicated is None:
         return []
-    slots = slots_of(service, tasks)
-    allowed = disruption_budget(service, len(slots))
-    idle = sum(not slot.is_running for slot in slots.values())
+    allowed = disruption_budget(service, len(slots_of(service, tasks)))
     order = "the new one first" if starts_first(service) else "the old one stops first"
     return [
         f"{len(moving)} tasks are to be moved, {order}; at most {allowed} slots may be disrupted at once, "
-        f"and {idle} are not running"
+        f"and {health.missing} are not running"
     ]
 
 

@@ -32,7 +32,7 @@ class EmptySlot(Struct, frozen=True):
 
 
 def empty_slots(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> dict[SlotKey, EmptySlot]:
-    """Return the reason for each slot that has no live task. A job's completed slots are left out."""
+    """Return the reason for each slot that has no live task. Completed slots are left out."""
     if service.spec.mode.is_job:
         tasks = [task for task in tasks if task.job_iteration == service.job_status.iteration]
     slots = [slot for slot in slots_of(service, tasks).values() if not slot.live]
@@ -62,9 +62,11 @@ def _explain_slot(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot
             return EmptySlot("the update that would replace its task is paused", remedy=remedy)
         return _unavailable_node(snapshot, slot) or EmptySlot("it waits for its turn in the update")
     policy = effective_restart_policy(service)
+    if last.state is TaskState.COMPLETE and policy.condition in (RestartCondition.NONE, RestartCondition.ON_FAILURE):
+        return None
     decision = _decision(service, slot, policy)
     if decision is not None and decision.start_after is None:
-        return _slot_without_restart(name, policy, last, decision)
+        return _slot_without_restart(name, policy, decision)
     if (unavailable := _unavailable_node(snapshot, slot)) is not None:
         return unavailable
     if decision is None or decision.start_after is None or not last.state.is_terminal:
@@ -85,16 +87,12 @@ def _decision(service: Service, slot: Slot, policy: RestartPolicy) -> RestartDec
     return restart_after_node_loss(policy, now=last.status.timestamp, why=reason)
 
 
-def _slot_without_restart(name: str, policy: RestartPolicy, last: Task, decision: RestartDecision) -> EmptySlot:
+def _slot_without_restart(name: str, policy: RestartPolicy, decision: RestartDecision) -> EmptySlot:
     start_again = f"Start again once the cause is fixed: `pyswarm service update --force {name}`"
     if policy.condition is RestartCondition.NONE:
         cause, change = "--restart-condition none", "--restart-condition any"
-    elif policy.condition is RestartCondition.ON_FAILURE and last.state is TaskState.COMPLETE:
-        cause, change = "--restart-condition on-failure, and it exited with status 0", "--restart-condition any"
     else:
         cause, change = f"{_limit_text(policy)} is used up", "--restart-max-attempts 0"
-    if last.state is TaskState.COMPLETE and policy.condition is not RestartCondition.ANY:
-        start_again = f"If it should run more than once, run `pyswarm service update --force {name}`"
     return EmptySlot(cause, decision.why, f"{start_again}; add `{change}` to always restart it.", is_final=True)
 
 

@@ -1,19 +1,25 @@
 """Count the tasks of a node or a service by what they are doing (pure)."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 from pyswarm.common.docker_api.cluster.task_json import task_error
-from pyswarm.common.rules.served_ports import port_problem
+from pyswarm.common.rules.health import Assessment, exit_cause
 from pyswarm.manager.api.access.rights import Rights
-from pyswarm.manager.api.overview.restarts import FAILURE_WINDOW_SECONDS, restarts_of
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
 from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.tasks.placement import is_stopping
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import reservations_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import overview_pb2 as pb
+
+FAILED_SECONDS: Final = 300.0
+"""How long a failed task is counted."""
 
 _ASSIGNED, _RUNNING, _COMPLETE = TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE
 """Bound once, because looking up an enum member costs as much as the rest of a loop iteration."""
@@ -25,20 +31,29 @@ class TaskCounter:
     def __init__(self, snapshot: Snapshot, rights: Rights, *, now: float) -> None:
         self._snapshot = snapshot
         self._rights = rights
-        self._now = now
-        self._failed_since = now - FAILURE_WINDOW_SECONDS
+        self._assessor = Assessor(snapshot, now=now)
+        self._failed_since = now - FAILED_SECONDS
         self._reservations: dict[tuple[str, int], Resources] = {}
 
-    def of_service(self, service: Service) -> pb.TaskCounts:
+    def of_service(self, service: Service) -> tuple[ReplicaCounts, ServiceHealth, pb.TaskCounts]:
+        replicas = service_counts(self._snapshot, service)
+        assessment = self._assessor.assess(service, desired=replicas.desired)
         tasks = self._snapshot.tasks_of_service(service.id)
         counts = self._count(service.id, tasks)
         outdated = [task for task in tasks if task.spec_version != service.spec_version]
         counts.up_to_date = counts.running - self._count(service.id, outdated).running
-        if problem := port_problem(service, tasks):
+        if problem := assessment.port_problem:
             counts.not_serving, counts.port_problem = problem.not_serving, problem.message
-        if restarts := restarts_of(service, tasks, self._rights, now=self._now):
+        if restarts := self._restarts(assessment):
             counts.restarts.CopyFrom(max(restarts.values(), key=lambda r: (not r.is_running, r.count)))
-        return counts
+        return replicas, assessment.health, counts
+
+    def restarts_among(self, tasks: Sequence[Task]) -> dict[str, pb.Restarts]:
+        """Return the restarts of some tasks of any services, by task id."""
+        restarts: dict[str, pb.Restarts] = {}
+        for service in filter(None, map(self._snapshot.service, {task.service_id for task in tasks if task.attempt})):
+            restarts |= self._restarts(self._assessor.assess(service))
+        return {task.id: restarts[task.id] for task in tasks if task.id in restarts}
 
     def of_node(self, node_id: str) -> pb.TaskCounts:
         tasks = visible_tasks(self._snapshot, self._rights, self._snapshot.tasks_of_node(node_id))
@@ -47,6 +62,22 @@ class TaskCounter:
         counts.reserved_nano_cpus = sum([r.nano_cpus for r in reserved])
         counts.reserved_memory_bytes = sum([r.memory_bytes for r in reserved])
         return counts
+
+    def _restarts(self, assessment: Assessment) -> dict[str, pb.Restarts]:
+        """Return the restarts of the live tasks that replace exited ones and have yet to prove stable, by task id."""
+        return {
+            slot.task.id: pb.Restarts(
+                count=len(slot.restarts.exits),
+                is_minimum=slot.restarts.is_minimum,
+                attempt=slot.task.attempt,
+                cause=self._rights.mask(exit_cause(slot.restarts.exits[0])),
+                ended_task_id=slot.restarts.exits[0].id,
+                is_running=slot.task.state is _RUNNING,
+                is_crash_loop=slot.state is HealthState.CRASH_LOOP,
+            )
+            for slot in assessment.slots
+            if slot.live and slot.restarts.exits and slot.reason is not HealthReason.READY
+        }
 
     def _count(self, id: str, tasks: Iterable[Task]) -> pb.TaskCounts:
         running = starting = stopping = 0

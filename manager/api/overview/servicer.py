@@ -8,13 +8,11 @@ from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights
-from pyswarm.manager.api.listing import status_message, with_reachability
+from pyswarm.manager.api.listing import masked, status_message, with_reachability
 from pyswarm.manager.api.overview.changes import Selection, select
 from pyswarm.manager.api.overview.counts import TaskCounter
-from pyswarm.manager.api.overview.restarts import restarts_among
 from pyswarm.manager.api.overview.task_pages import task_page
 from pyswarm.manager.api.selection import one_service
-from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -39,14 +37,17 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
 
         def count() -> tuple[Selection, pb.GetOverviewResponse]:
             selection = select(snapshot, events, rights, all_counts=request.all_counts)
-            return selection, pb.GetOverviewResponse(
+            response = pb.GetOverviewResponse(
                 version=snapshot.version,
                 is_complete=selection.is_complete,
                 removed_ids=selection.removed_ids,
-                statuses=[status_message(s, service_counts(snapshot, s)) for s in selection.counted_services],
-                service_counts=[counter.of_service(service) for service in selection.counted_services],
                 node_counts=[counter.of_node(node.id) for node in selection.counted_nodes],
             )
+            for service in selection.counted_services:
+                replicas, health, task_counts = counter.of_service(service)
+                response.statuses.append(status_message(service, replicas, masked(health, rights)))
+                response.service_counts.append(task_counts)
+            return selection, response
 
         # This may scan all tasks, which is too slow for the event loop.
         selection, counts = await asyncio.to_thread(count)
@@ -61,7 +62,7 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
     async def ListTaskPage(self, request: pb.ListTaskPageRequest, context: Any) -> Any:
         snapshot, rights = await self._read(), caller_rights()
         tasks, total = await asyncio.to_thread(task_page, snapshot, rights, request)
-        restarts = await asyncio.to_thread(restarts_among, snapshot, tasks, rights, now=self._clock.now())
+        restarts = await asyncio.to_thread(TaskCounter(snapshot, rights, now=self._clock.now()).restarts_among, tasks)
         revisions = filter(None, map(snapshot.revision, sorted({task.revision_id for task in tasks})))
         nodes = filter(None, map(snapshot.node, sorted({task.node_id for task in tasks})))
         services = filter(None, map(snapshot.service, sorted({task.service_id for task in tasks})))

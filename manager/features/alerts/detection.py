@@ -162,6 +162,7 @@ class Detector:
             rights=UNRESTRICTED,
             outcomes=sources.counters.outcomes,
             certificate_expiry=dispatcher.nodes.clocks.certificate_expiry,
+            now=now,
         )
         await run_sliced(steps, sources.clock)
         usage = await dispatcher.usage.summary()

@@ -9,14 +9,15 @@ from itertools import islice
 from operator import attrgetter
 from typing import Final
 
-from pyswarm.common.rules.served_ports import port_problem
+from pyswarm.common.rules.health import Assessment, last_ended_run
 from pyswarm.manager.api.access.rights import Rights
-from pyswarm.manager.core.health.counts import service_counts
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
 from pyswarm.manager.features.metrics.cron_runs import overdue_run
 from pyswarm.manager.features.metrics.outcomes import Outcomes
 from pyswarm.manager.features.usage.summary import Steps
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import JobStatus, Service
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.states import JobState, NodeState, TaskState, UpdateState
 from pyswarm.proto.v1 import metrics_pb2 as pb
 
@@ -41,6 +42,7 @@ def fill_cluster_metrics(
     rights: Rights,
     outcomes: Outcomes,
     certificate_expiry: Callable[[str], float | None],
+    now: float,
 ) -> Steps[None]:
     """Add the rows and counts to `metrics`, yielding after each step. `certificate_expiry` takes a node's id."""
     nodes_by_state = Counter(dict.fromkeys(NODE_STATES.values(), 0))
@@ -66,27 +68,35 @@ def fill_cluster_metrics(
         by_service[service_id][STOPPING if is_stopping else state.name.lower()] += count
         yield
 
-    tasks_by_state = Counter(dict.fromkeys(TASK_STATES, 0))
+    tasks_by_state, assessor = Counter(dict.fromkeys(TASK_STATES, 0)), Assessor(snapshot, now=now)
     for service in snapshot.services():
         if rights.can_see(service):
             tasks_by_state.update(by_service[service.id])
-            metrics.services.append(_service_row(snapshot, service, by_service[service.id], outcomes))
+            counts = service_counts(snapshot, service)
+            assessment = yield from assessor.assess_in_steps(service, desired=counts.desired)
+            metrics.services.append(_service_row(service, counts, assessment, by_service[service.id], outcomes))
         yield
     metrics.tasks_by_state.update(tasks_by_state)
 
 
 def _service_row(
-    snapshot: Snapshot, service: Service, tasks_by_state: Mapping[str, int], outcomes: Outcomes
+    service: Service,
+    counts: ReplicaCounts,
+    assessment: Assessment,
+    tasks_by_state: Mapping[str, int],
+    outcomes: Outcomes,
 ) -> pb.ServiceMetrics:
-    counts, autoscale = service_counts(snapshot, service), service.spec.autoscale
-    has_ports = service.ports or service.spec.endpoint_spec.routes
-    problem = port_problem(service, snapshot.tasks_of_service(service.id)) if has_ports else None
+    health, problem, autoscale = assessment.health, assessment.port_problem, service.spec.autoscale
     return pb.ServiceMetrics(
         id=service.id,
         name=service.spec.name,
         stack=service.stack,
-        replicas_desired=max(0, counts.desired),
+        state=health.state,
+        reason=health.reason,
+        # A job's count already leaves out what has completed.
+        replicas_desired=max(0, counts.desired - (0 if service.spec.mode.is_job else health.completed)),
         replicas_running=counts.running,
+        replicas_missing=health.missing,
         tasks_pending=tasks_by_state.get("new", 0) + tasks_by_state.get("pending", 0),
         task_failures=outcomes.failures[service.id],
         oom_killed_tasks=outcomes.oom_kills[service.id],
@@ -115,11 +125,3 @@ def _is_cron_run_failed(service: Service) -> bool | None:
         return False
     run = last_ended_run(service)
     return None if run is None else run.state is JobState.FAILED
-
-
-def last_ended_run(service: Service) -> JobStatus | None:
-    """Return the newest run that is not active, or None if there is none or the history limits have removed it."""
-    runs, iteration = {run.iteration: run for run in (*service.runs, service.job_status)}, service.job_status.iteration
-    while (run := runs.get(iteration)) is not None and run.is_active:
-        iteration -= 1
-    return run if iteration else None

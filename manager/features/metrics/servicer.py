@@ -72,6 +72,7 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
                 rights=caller_rights(),
                 outcomes=self._counters.outcomes,
                 certificate_expiry=dispatcher.nodes.clocks.certificate_expiry,
+                now=self._clock.now(),
             )
             await run_sliced(steps, self._clock, slice_seconds=TIME_SLICE_SECONDS)
             return metrics

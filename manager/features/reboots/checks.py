@@ -4,26 +4,24 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from pyswarm.common.rules.agent_features import REBOOTS
+from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.host_data import preferred_host_paths
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.quorum import is_current_voter, is_majority
+from pyswarm.common.rules.slot_health import STABLE_SECONDS, SlotHealth, is_ready, stable_at
 from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.locations import follows_volumes
-from pyswarm.manager.features.reboots.degraded_services import (
-    has_starting_tasks,
-    has_unproven_tasks,
-    is_missing,
-    last_replicas_on,
-)
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.raft.status import MemberReport
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.reboots import RebootOperation
-from pyswarm.proto.model.states import Availability, NodeState, Role, UpdateState
+from pyswarm.proto.model.states import Availability, NodeState, Role, TaskState, UpdateState
 from pyswarm.proto.model.volumes import ManagedVolume
 
 STANDBY_TRANSFER_SECONDS: Final = 30.0
@@ -91,16 +89,27 @@ def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth) -> Obstacle |
     return None
 
 
+def degraded_service_ids(snapshot: Snapshot, *, now: float) -> tuple[str, ...]:
+    """Return the services that are short of replicas for a lasting reason, so that a reboot cannot wait for them."""
+    assessor = Assessor(snapshot, now=now)
+    services = (service for service in snapshot.services() if not service.spec.mode.is_job)
+    return tuple(service.id for service in services if any(map(_is_stuck, assessor.assess(service).slots)))
+
+
 def last_replicas_refusal(
     snapshot: Snapshot, node: Node, degraded_ids: Iterable[str], *, now: float
 ) -> Obstacle | None:
     """A service that cannot start its other replicas may be unable to start these again."""
-    if (service := last_replicas_on(snapshot, node.id, degraded_ids, now=now)) is None:
-        return None
-    return Obstacle(
-        f"it has the last running replicas of service {service.spec.name}, whose other tasks do not run",
-        f"`pyswarm why {service.spec.name}` explains it. Repair the service, or scale it to the replicas that run.",
-    )
+    for service in filter(None, map(snapshot.service, degraded_ids)):
+        assessment = Assessor(snapshot, now=now).assess(service)
+        ready = (task for slot in assessment.slots if slot.is_filled for task in slot.live if is_ready(task))
+        if {task.node_id for task in (*assessment.steady, *ready)} == {node.id} and not _is_starting(assessment):
+            name = service.spec.name
+            return Obstacle(
+                f"it has the last running replicas of service {name}, whose other tasks do not run",
+                f"`pyswarm why {name}` explains it. Repair the service, or scale it to the replicas that run.",
+            )
+    return None
 
 
 def node_obstacles(snapshot: Snapshot, operation: RebootOperation, health: ClusterHealth) -> Iterator[Obstacle]:
@@ -127,15 +136,16 @@ def cluster_obstacles(
     yield from node_obstacles(snapshot, operation, health)
     for name in health.stale_standbys:
         yield Obstacle(f"the standby of volume {name} is not current", f"`pyswarm volume inspect {name}` shows why.")
+    assessor = Assessor(snapshot, now=now)
     for service in filter(None, map(snapshot.service, operation.degraded_service_ids)):
-        if has_starting_tasks(snapshot, service, now=now):
+        if _is_starting(assessor.assess(service)):
             yield service_obstacle(service, "has tasks that are starting")
     excused_ids = frozenset(operation.degraded_service_ids)
     services = [s for s in snapshot.services() if not s.spec.mode.is_job and s.id not in excused_ids]
     for service in services:
         if service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
             yield service_obstacle(service, "is being updated")
-        elif any(is_missing(snapshot, task) for task in snapshot.tasks_of_service(service.id)):
+        elif _is_starting(assessment := assessor.assess(service)) or any(map(_is_stuck, assessment.slots)):
             yield service_obstacle(service, "has tasks that are not running")
     for service in services:
         # A node that has just become active has no global tasks yet, and so none that could be missing.
@@ -147,10 +157,12 @@ def stability_obstacles(
     snapshot: Snapshot, operation: RebootOperation, *, created_before: float, now: float
 ) -> Iterator[Obstacle]:
     """Yield the services that a turn may have sent into a crash loop, which the next turn would then excuse."""
-    excused_ids = frozenset(operation.degraded_service_ids)
+    assessor, excused_ids = Assessor(snapshot, now=now), frozenset(operation.degraded_service_ids)
     for service in snapshot.services():
-        is_checked = not service.spec.mode.is_job and service.id not in excused_ids
-        if is_checked and has_unproven_tasks(snapshot, service, created_before=created_before, now=now):
+        slots = () if service.spec.mode.is_job or service.id in excused_ids else assessor.assess(service).slots
+        # Tasks that were created later count only if they follow an exit.
+        tasks = (t for slot in slots for t in slot.live if t.created_at < created_before or slot.restarts.exits)
+        if any(task.state is TaskState.RUNNING and 0 < stable_at(task) - now <= STABLE_SECONDS for task in tasks):
             yield service_obstacle(service, "has tasks that have not kept running for a minute")
 
 
@@ -160,6 +172,15 @@ def service_obstacle(service: Service, state: str) -> Obstacle:
 
 def down_node_ids(snapshot: Snapshot) -> tuple[str, ...]:
     return tuple(node.id for node in snapshot.nodes() if is_lost(node))
+
+
+def _is_starting(assessment: Assessment) -> bool:
+    return any(slot.state is HealthState.STARTING for slot in assessment.slots)
+
+
+def _is_stuck(slot: SlotHealth) -> bool:
+    """A slot that its restart policy has given up has nothing to wait for."""
+    return not slot.is_filled and slot.state is not HealthState.STARTING and slot.reason is not HealthReason.GIVEN_UP
 
 
 def _has_data(service: Service) -> bool:

@@ -23,6 +23,7 @@ from pyswarm.manager.features.reboots.checks import (
     ClusterHealth,
     Obstacle,
     cluster_obstacles,
+    degraded_service_ids,
     last_replicas_refusal,
     node_obstacles,
     refusal,
@@ -30,7 +31,6 @@ from pyswarm.manager.features.reboots.checks import (
     stability_obstacles,
     turn_order,
 )
-from pyswarm.manager.features.reboots.degraded_services import degraded_service_ids
 from pyswarm.manager.features.reboots.requests import NOT_REQUIRED, plan_window, restore_availability, with_result
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -11,12 +11,12 @@ from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.reboots.checks import (
     ClusterHealth,
     Obstacle,
+    degraded_service_ids,
     down_node_ids,
     last_replicas_refusal,
     refusal,
     turn_order,
 )
-from pyswarm.manager.features.reboots.degraded_services import degraded_service_ids
 from pyswarm.manager.features.reboots.window import validate_window, window_start
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

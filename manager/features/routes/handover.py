@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.rules.served_ports import port_problem
+from pyswarm.common.rules.slot_health import is_ready
 from pyswarm.common.values.routes import format_address
 from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK, attached_services, backend_address
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, proxy_service
@@ -31,7 +32,6 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import containers_of, payload_ids_of
-from pyswarm.proto.model.states import TaskState
 
 
 class Handover(NamedTuple):
@@ -68,9 +68,9 @@ def pending_handovers(snapshot: Snapshot, routes: Sequence[ServiceRoute] | None 
         if not route.options.is_protected and (address in exposed or is_protected_now(maps, route)):
             continue
         # Tasks join the network in a rolling update, and the first of them must not get the load of all.
-        is_ready = ready_tasks(service.id).attached and not ready_tasks(service.id).unattached
-        is_ready = is_ready and serves_port(service.id, route.target_port)
-        if not is_ready and ready_tasks(previous.id).attached:
+        can_take_over = ready_tasks(service.id).attached and not ready_tasks(service.id).unattached
+        can_take_over = can_take_over and serves_port(service.id, route.target_port)
+        if not can_take_over and ready_tasks(previous.id).attached:
             handovers[route] = Handover(Backend(_as_served_by(previous, route, port), address), previous, service)
     return handovers
 
@@ -143,9 +143,7 @@ def _ready_tasks(snapshot: Snapshot, service_id: str) -> _ReadyTasks:
     """Count a service's ready tasks on and off the proxy's network."""
     revisions = snapshot.revisions_of_service(service_id)
     versions = {r.spec_version for r in revisions if PROXY_NETWORK in r.task_template.networks}
-    running = (
-        task for task in snapshot.tasks_of_service(service_id) if task.is_live and task.state is TaskState.RUNNING
-    )
-    ready = [task for task in running if not task.status.is_shut and not is_lost(snapshot.node(task.node_id))]
+    tasks = snapshot.tasks_of_service(service_id)
+    ready = [task for task in tasks if is_ready(task) and not is_lost(snapshot.node(task.node_id))]
     attached = sum(task.spec_version in versions for task in ready)
     return _ReadyTasks(attached, len(ready) - attached)

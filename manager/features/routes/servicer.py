@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.pem_files import certificate_to_pem, parse_certificates
-from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.logs import LogBroker
@@ -22,6 +21,7 @@ from pyswarm.manager.features.routes.certificates.sources import with_shared_cer
 from pyswarm.manager.features.routes.certificates.status import certificate_status
 from pyswarm.manager.features.routes.front import front_warnings
 from pyswarm.manager.features.routes.haproxy.maps import route_id
+from pyswarm.manager.features.routes.outages import route_health
 from pyswarm.manager.features.routes.protection import password_problem
 from pyswarm.manager.features.routes.proxy_reports import ProxyReport, QueryPort, ask_proxies, wanted_generation
 from pyswarm.manager.features.routes.request_log import RequestLog
@@ -139,17 +139,16 @@ def _route_list(
     response.warnings.extend(text for id, text in sticky_problems(snapshot, now=now).items() if id in visible_ids)
     pending = pending_routes(snapshot, statuses)
     ports = proxy_ports(proxy_settings(snapshot))
-    problems: dict[tuple[str, int], str] = {}
+    healths = route_health(snapshot, routes, now=now)
     for (route, service), status in statuses:
-        if (key := (service.id, route.target_port)) not in problems:
-            problem = port_problem(service, snapshot.tasks_of_service(service.id), only_port=route.target_port)
-            problems[key] = problem.text if problem else ""
+        outage, problem = (health.outage, health.port_problem) if (health := healths.get(route)) else ("", None)
         response.routes.add(
             route=to_message(route, types_pb2.Route),
             service_id=service.id,
             service_name=service.spec.name,
             certificate=None if status is None else to_message(status, pb.CertificateStatus),
-            port_problem=password_problem(snapshot, route) or ("" if route.options.redirect else problems[key]),
+            port_problem=password_problem(snapshot, route) or (problem.text if problem else ""),
+            outage=rights.mask(outage),
             is_pending=route in pending,
             published_port=ports[route.protocol],
             traffic=[to_message(by_id.get(route_id(route), idle), pb.RouteTraffic) for by_id, idle in counters],

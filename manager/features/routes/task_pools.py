@@ -5,9 +5,9 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
+from pyswarm.common.rules.slot_health import stable_at
 from pyswarm.manager.core.dispatcher.networks.views import addresses_of, is_placed, is_serving
-from pyswarm.manager.core.orchestrator.restart import recent_crashes
-from pyswarm.manager.core.orchestrator.slots import slots_of
+from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.references.proxy_network import attached_services, backend_address, routed_services
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.routes.haproxy.config import section_bytes
@@ -17,21 +17,14 @@ from pyswarm.manager.features.routes.htpasswd import PasswordFile
 from pyswarm.manager.features.routes.protection import password_files
 from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.routes import Route
-from pyswarm.proto.model.spec import RestartPolicy
+from pyswarm.proto.model.states import TaskState
 
 POOL_BYTES_MAX: Final = 400_000
 """What pools may add to haproxy.cfg, beyond OPTION_BYTES_MAX. Scaling is never refused because of it."""
-
-STABLE_SECONDS: Final = 60.0
-"""After two tasks of a slot have ended sooner than this, the next one is listed only once it has run for this long.
-
-Each change of a list reloads the proxy, and the WebSockets of all routes outlast only so many reloads.
-"""
-
-_CRASH_LOOP_POLICY: Final = RestartPolicy(max_delay_seconds=STABLE_SECONDS)
 
 
 def is_sticky(route: Route) -> bool:
@@ -80,21 +73,28 @@ def sticky_problems(snapshot: Snapshot, *, now: float) -> dict[str, str]:
 def seconds_until_stable(snapshot: Snapshot, *, now: float) -> float | None:
     """Return how long it is until a running task joins its pool without a change in the store, or None."""
     services = (svc for svc in routed_services(snapshot) if any(map(is_sticky, svc.spec.endpoint_spec.routes)))
-    times = (listed_at for service in services for _, listed_at in _listing_times(snapshot, service))
+    times = (listed_at for service in services for _, listed_at in _listing_times(snapshot, service, now))
     return min((listed_at - now for listed_at in times if now < listed_at < inf), default=None)
 
 
 def _pooled_tasks(snapshot: Snapshot, service: Service, now: float) -> Iterator[PooledTask]:
-    for task, listed_at in sorted(_listing_times(snapshot, service), key=lambda item: item[0].id):
+    for task, listed_at in sorted(_listing_times(snapshot, service, now), key=lambda item: item[0].id):
         if listed_at <= now and is_placed(task) and not is_lost(snapshot.node(task.node_id)):
             revision = snapshot.revision_of(task)
             if revision is not None and (address := addresses_of(task, revision).get(PROXY_NETWORK_ID)):
                 yield PooledTask(task.id, address, is_serving(task))
 
 
-def _listing_times(snapshot: Snapshot, service: Service) -> Iterator[tuple[Task, float]]:
-    """Yield each live task with the time from which it may be listed."""
-    for slot in slots_of(service, snapshot.tasks_of_service(service.id)).values():
+def _listing_times(snapshot: Snapshot, service: Service, now: float) -> Iterator[tuple[Task, float]]:
+    """Yield each live task with the time from which it may be listed, which in a crash loop is when that ends.
+
+    Each change of a list reloads the proxy, and the WebSockets of all routes outlast only so many reloads.
+    """
+    assessment = Assessor(snapshot, now=now).assess(service)
+    yield from ((task, -inf) for task in assessment.steady)
+    for slot in assessment.slots:
         for task in slot.live:
-            is_crash_looping = recent_crashes(slot, task, _CRASH_LOOP_POLICY) >= 2
-            yield task, (task.status.running_at or inf) + STABLE_SECONDS if is_crash_looping else -inf
+            if slot.state is HealthState.CRASH_LOOP and task is slot.task:
+                yield task, stable_at(task) if task.state is TaskState.RUNNING else inf
+            else:
+                yield task, -inf

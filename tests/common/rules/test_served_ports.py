@@ -1,14 +1,14 @@
 """Whether a task serves its ports, and that every place that shows it gives the same answer."""
 
 import pytest
-from lib.builders import a_revision, a_service, a_service_spec, a_task
+from lib.builders import a_node, a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages.status import service_status
 from pyswarm.cli.dashboard.records import TaskCounts
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.services.routes import RouteReport, port_warnings, route_row
-from pyswarm.common.rules.served_ports import port_problem
+from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, port_problem
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.api.overview.counts import TaskCounter
@@ -89,7 +89,7 @@ def test_an_old_task_is_not_judged_by_the_published_ports_of_an_update() -> None
 
 def test_every_place_gives_the_same_answer() -> None:
     service = web(routed=(80, 8000))
-    snapshot = Snapshot.of(service, a_revision(service), listening(Listeners((80,))), version=1)
+    snapshot = Snapshot.of(a_node("n1"), service, a_revision(service), listening(Listeners((80,))), version=1)
 
     explanation = explain_service(snapshot, service, ())
     assert explanation.state == "1 of 1 tasks run, but a port is not served by 1"
@@ -102,16 +102,16 @@ def test_every_place_gives_the_same_answer() -> None:
     assert [route_row(report, 0)["PortProblem"] for report in reports] == ["", ELSEWHERE]
     assert port_warnings(reports * 2) == [f"service web: {ELSEWHERE}\n{explanation.remedies[0]}"]
 
-    counts = TaskCounter(snapshot, UNRESTRICTED, now=0).of_service(service)
-    status = service_status(
-        ServiceRow(service, 1, 1), TaskCounts(not_serving=counts.not_serving, port_problem=counts.port_problem)
-    )
-    assert (status.tone, status.label, status.detail) == ("bad", "Not serving", ELSEWHERE)
+    _, health, counts = TaskCounter(snapshot, UNRESTRICTED, now=PORT_WAIT_SECONDS).of_service(service)
+    assert (counts.not_serving, counts.port_problem) == (1, ELSEWHERE)
+    status = service_status(ServiceRow(service, 1, 1, health=health), TaskCounts())
+    assert (status.tone, status.label) == ("warn", "Degraded")
+    assert status.detail == f"its task is not serving a port: {ELSEWHERE}"
 
     figures = metrics_pb2.ClusterMetrics()
     list(
         fill_cluster_metrics(
-            figures, snapshot, rights=UNRESTRICTED, outcomes=Outcomes(), certificate_expiry=lambda _: None
+            figures, snapshot, rights=UNRESTRICTED, outcomes=Outcomes(), certificate_expiry=lambda _: None, now=0
         )
     )
     (row,) = figures.services

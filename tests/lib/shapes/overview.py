@@ -10,7 +10,6 @@ from pyswarm.cli.dashboard.log_lines import segments_of
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.overview.changes import select
 from pyswarm.manager.api.overview.counts import TaskCounter
-from pyswarm.manager.api.overview.restarts import restarts_among
 from pyswarm.manager.api.overview.task_pages import task_page
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -46,12 +45,12 @@ def _(size: int) -> Work:
     return partial(task_page, _one_large_service(size), UNRESTRICTED, ListTaskPageRequest(offset=size - 5, limit=5))
 
 
-@shape(restarts_among, "every slot of one large service has crashed")
+@shape(TaskCounter.restarts_among, "every slot of one large service has crashed")
 def _(size: int) -> Work:
     failed = [a_task(f"old{slot}", slot=slot + 1, state=TaskState.FAILED, since=NOW) for slot in range(size)]
     live = [replace(a_task(f"new{slot}", slot=slot + 1), attempt=1) for slot in range(size)]
     snapshot = Snapshot.of(a_service(replicas=size), *failed, *live)
-    return partial(restarts_among, snapshot, live, UNRESTRICTED, now=NOW)
+    return partial(TaskCounter(snapshot, UNRESTRICTED, now=NOW).restarts_among, live)
 
 
 @shape(segments_of, "escape sequences that never end")

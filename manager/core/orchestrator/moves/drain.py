@@ -6,12 +6,15 @@ service's move configuration limits how many slots are disrupted at once, whatev
 in any case once its timeout is over (reconcile.py); a marked task that could not be moved in time stays where it is.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.health import assess
 from pyswarm.common.rules.mount_claims import has_exclusive_mount, has_writable_mount
+from pyswarm.common.rules.slot_health import stable_at
+from pyswarm.manager.core.health.assessor import LostNodes
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, is_lost
@@ -74,11 +77,10 @@ def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, S
                 recheck_times += [] if start_after is None else [start_after]
                 if start_after is not None and start_after <= now:
                     waiting.append((slot, reason))
-    free_budget = disruption_budget(service, len(slots)) - count_disrupted_slots(snapshot, slots.values(), now=now)
-    started = waiting[: max(0, free_budget)]
+    started, stable_times = _within_budget(snapshot, service, slots, waiting, now) if waiting else ([], [])
     if not starts_first(service):
         stop += [(task, reason) for slot, reason in started for task in slot.live]
-    return MoveStep(tuple(stop), tuple(started), tuple(unmark), tuple(recheck_times))
+    return MoveStep(tuple(stop), tuple(started), tuple(unmark), (*recheck_times, *stable_times))
 
 
 def reason_to_move(snapshot: Snapshot, task: Task, *, now: float) -> str:
@@ -121,11 +123,6 @@ def disruption_budget(service: Service, slots: int) -> int:
     return service.spec.move_config.parallelism or max(1, -(-slots // 4))
 
 
-def count_disrupted_slots(snapshot: Snapshot, slots: Iterable[Slot], *, now: float) -> int:
-    """Return how many slots do not run a task, or are in the middle of a move."""
-    return sum(not slot.is_running or _is_moving(snapshot, slot, now) for slot in slots)
-
-
 def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, now: float) -> Plan:
     """Drain a node at its own request, within `seconds` or else its drain timeout. Raises NotFound.
 
@@ -148,6 +145,21 @@ def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, no
 def tasks_left_on(snapshot: Snapshot, node_id: str) -> int:
     """Return how many tasks are running or starting on a node."""
     return sum(TaskState.ASSIGNED <= task.state <= TaskState.RUNNING for task in snapshot.tasks_of_node(node_id))
+
+
+def _within_budget(
+    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], waiting: list[tuple[Slot, str]], now: float
+) -> tuple[list[tuple[Slot, str]], list[float]]:
+    """Return the waiting slots that may move now, and the times at which a crash loop may end and free the budget."""
+    tasks = (task for slot in slots.values() for task in slot.tasks)
+    assessment = assess(service, tasks, desired=len(slots), lost_node_ids=LostNodes(snapshot), now=now)
+    missing: dict[SlotKey, Task] = {slot.task.slot: slot.task for slot in assessment.slots if not slot.is_filled}
+    moving = {key for key, slot in slots.items() if _is_moving(snapshot, slot, now)}
+    free_budget = disruption_budget(service, len(slots)) - len(moving.union(missing))
+    # Moving a slot that is missing anyway disrupts nothing more.
+    started = [item for item in waiting if item[0].key in missing]
+    started += [item for item in waiting if item[0].key not in missing][: max(0, free_budget)]
+    return started, [stable_at(task) for task in missing.values() if task.state is TaskState.RUNNING]
 
 
 def _is_moving(snapshot: Snapshot, slot: Slot, now: float) -> bool:

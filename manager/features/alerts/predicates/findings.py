@@ -28,6 +28,11 @@ def node_down_key(node_id: str) -> str:
     return alert_key("PyswarmNodeDown", node_id)
 
 
+def route_down_key(service_id: str) -> str:
+    """Return a `caused_by` for the problems of a service, which the alert about its routes stands for."""
+    return alert_key("PyswarmRouteDown", service_id)
+
+
 def incomplete_detection(source: str, *, cause: str, since: float = 0.0) -> Alert:
     subject = Subject("cluster", source, source)
     return new_alert("PyswarmDetectionIncomplete", subject, cause=cause, since=since, source=source)

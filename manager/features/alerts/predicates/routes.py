@@ -1,6 +1,6 @@
 """The predicates for the proxy, routes and their certificates (pure)."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Generator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -11,15 +11,17 @@ from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.alerts.counter_window import CounterWindow
 from pyswarm.manager.features.alerts.predicates.findings import PROXY_DOWN_KEY, Findings, Unknown, node_down_key
-from pyswarm.manager.features.alerts.predicates.services import without_secrets
+from pyswarm.manager.features.alerts.predicates.services import absent_node_key, service_alert, without_secrets
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.certificates.status import certificate_status
 from pyswarm.manager.features.routes.haproxy.maps import route_id
+from pyswarm.manager.features.routes.outages import route_health
 from pyswarm.manager.features.routes.proxy_reports import ProxyReport, serving_tasks
 from pyswarm.manager.features.routes.status import proxy_problem
-from pyswarm.manager.features.routes.table import all_routes
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.alerts import alert_key
+from pyswarm.proto.model.alerts import Alert, alert_key
+from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.objects import Task
 
 PROXIES_PER_GROUP: Final = 8
@@ -51,15 +53,18 @@ def route_alerts(
     snapshot: Snapshot, reports: Sequence[ProxyReport], requests: CounterWindow[tuple[str, bool]], *, now: float
 ) -> Findings:
     yield from _proxy_alerts(snapshot, reports)
+    routes = all_routes(snapshot)
+    down_ids = yield from _outage_alerts(snapshot, routes, now)
     has_counters = requests.is_full and any(report.traffic is not None for report in reports)
-    for route, service in with_shared_certificates(snapshot, all_routes(snapshot)):
+    for route, service in with_shared_certificates(snapshot, routes):
         id = route_id(route)
         errors, total = requests.increase[id, True], requests.increase[id, False]
         if errors >= ROUTE_ERRORS_MIN and errors > ROUTE_ERROR_RATIO_MAX * total:
             subject = Subject("route", id, format_address(route), service.stack)
             fields = {"host": route.host or ANY_HOST, "path": route.path or "/", "service": service.spec.name}
             alert = new_alert("PyswarmRouteErrors", subject, cause="", since=0.0, **fields)
-            yield replace(alert, caused_by=alert_key("PyswarmReplicasMissing", service.id))
+            cause = "PyswarmRouteDown" if service.id in down_ids else "PyswarmReplicasMissing"
+            yield replace(alert, caused_by=alert_key(cause, service.id))
         elif not has_counters:
             yield Unknown("PyswarmRouteErrors", id)
 
@@ -76,6 +81,27 @@ def route_alerts(
         if status.error:
             alert = new_alert("PyswarmRouteCertificateFailed", subject, cause=status.error, host=host)
             yield replace(alert, remedy=status.remedy, caused_by=expiring.key if is_expiring else PROXY_DOWN_KEY)
+
+
+def _outage_alerts(
+    snapshot: Snapshot, routes: Sequence[ServiceRoute], now: float
+) -> Generator[Alert | Unknown, None, set[str]]:
+    """Yield one alert for each service with a route that is down, and return the ids of these services."""
+    healths, down_ids = route_health(snapshot, routes, now=now), set()
+    for route, service in routes:
+        if service.id in down_ids or route not in healths or not (outage := healths[route].outage):
+            continue
+        down_ids.add(service.id)
+        assessment = healths[route].assessment
+        is_looping = assessment.health.state == HealthState.CRASH_LOOP
+        if is_looping and assessment.health.serving and not healths[route].port_problem:
+            yield Unknown("PyswarmRouteDown", service.id)  # the task that runs may be the one that stays
+            continue
+        fields = {"protocol": route.protocol, "host": route.host or ANY_HOST, "path": route.path}
+        since = assessment.health.since if is_looping else 0.0
+        alert = service_alert("PyswarmRouteDown", service, cause=outage, since=since, **fields)
+        yield replace(alert, caused_by=absent_node_key(snapshot, assessment))
+    return down_ids
 
 
 def _proxy_alerts(snapshot: Snapshot, reports: Sequence[ProxyReport]) -> Findings:

@@ -1,43 +1,45 @@
 """The predicates for services (pure).
 
-Failures are counted from the stored tasks, so every leader sees the same crash loop. Only the tasks of the current
-spec count, so the alert ends as soon as a corrected version runs.
+The facts come from the service's assessment, and so from the stored tasks: every leader sees the same crash loop. Only
+the tasks of the current spec count as failures, so the alert ends as soon as a corrected version runs.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass
-from itertools import islice
+from collections.abc import Collection, Iterable
+from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import (
-    FAILURES_MAX,
     OOM_KILLS_MAX,
     ROLLBACK_SECONDS,
-    WINDOW_SECONDS,
     Subject,
     new_alert,
 )
 from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.health import Assessment, last_ended_run
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.alerts.counter_window import CounterWindow
-from pyswarm.manager.features.alerts.predicates.findings import PROXY_DOWN_KEY, Findings, Unknown, node_down_key
-from pyswarm.manager.features.metrics.figures import last_ended_run
-from pyswarm.manager.features.usage.summary import TASKS_PER_STEP, Steps
+from pyswarm.manager.features.alerts.predicates.findings import (
+    PROXY_DOWN_KEY,
+    Findings,
+    Unknown,
+    node_down_key,
+    route_down_key,
+)
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert, alert_key
+from pyswarm.proto.model.health import FAILURES_MAX
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import containers_of
-from pyswarm.proto.model.states import TaskState, UpdateState
+from pyswarm.proto.model.states import UpdateState
 from pyswarm.proto.v1 import metrics_pb2 as pb
-
-STABLE_SECONDS: Final = 30.0
-"""How long a restarted task must run before its service counts as recovered."""
 
 PROGRESS_SECONDS: Final = 300.0
 """An update that has started a task within this time is not stuck, so its missing replicas are no problem."""
@@ -50,25 +52,6 @@ _OUTPUT_PREFIXES: Final = tuple(
 )
 """What precedes the output of a health check, also where an update's or a run's message quotes it."""
 
-_FAILURES: Final = frozenset(state for state in TaskState if state.is_failure)
-_RUNNING: Final = TaskState.RUNNING
-
-
-@dataclass(slots=True)
-class _TaskFacts:
-    failures: int = 0
-    """Of the current spec and run, within the window. So is `oom_kills`."""
-    oom_kills: int = 0
-    last_failure: Task | None = None
-    """Of any spec and age."""
-    last_rolled_back: Task | None = None
-    """The last failed task of the spec before the current one."""
-    waiting: Task | None = None
-    last_started_at: float = 0.0
-    is_restarting: bool = False
-    absent_node_id: str = ""
-    """A lost or rebooting node that had the last task of a slot."""
-
 
 def service_alerts(
     snapshot: Snapshot,
@@ -80,135 +63,107 @@ def service_alerts(
     now: float,
 ) -> Findings:
     """The windows are keyed by service id. `firing` has the keys of the alerts that were already due."""
-    absent_node_ids = {node.id for node in snapshot.tables.of("node").values() if is_lost(node)}
-    absent_node_ids.update(rebooting_node_ids(snapshot))
+    assessor = Assessor(snapshot, now=now)
     history_limit = snapshot.cluster.spec.task_history_retention_limit if snapshot.cluster else -1
     uncounted = failures.increase if 0 <= history_limit <= FAILURES_MAX else Counter()
     for row in metrics.services:
         service = snapshot.service(row.id)
         assert service is not None, "the metrics are of this snapshot"
-        facts = yield from _task_facts(snapshot, service, now)
-        if absent_node_ids and row.replicas_running < row.replicas_desired:
-            facts.absent_node_id = yield from _absent_node(snapshot, service, absent_node_ids)
+        assessment = yield from assessor.assess_in_steps(service, desired=service_counts(snapshot, service).desired)
         # With a short history, the reaper deletes the failed tasks before there are enough of them.
-        facts.failures = max(facts.failures, uncounted[service.id])
-        facts.oom_kills += survived_oom_kills.increase[service.id]
-        yield from _task_alerts(service, row, facts, firing, now)
-        yield from _operation_alerts(service, row, facts, now)
-        if not survived_oom_kills.is_full and not facts.last_failure:
-            yield Unknown("PyswarmOutOfMemory", service.id)
+        failure_count = max(len(assessment.recent_failures), uncounted[service.id])
+        is_failing = _is_failing(service, assessment, failure_count, firing)
+        yield from _failure_alerts(service, assessment, is_failing, survived_oom_kills, firing)
+        yield from _replica_alerts(snapshot, service, assessment, is_failing, now)
+        yield from _operation_alerts(service, row, assessment, now)
         yield None
 
 
-def _task_facts(snapshot: Snapshot, service: Service, now: float) -> Steps[_TaskFacts]:
-    facts = _TaskFacts()
-    for batch in _task_batches(snapshot, service):
-        for task in batch:
-            status = task.status
-            if status.state is _RUNNING and task.is_wanted:
-                facts.last_started_at = max(facts.last_started_at, status.running_at)
-                if task.attempt and now - status.running_at < STABLE_SECONDS:
-                    facts.is_restarting = True
-            elif status.state in _FAILURES:
-                _add_failure(facts, service, task, now)
-            elif task.is_live and (facts.waiting is None or status.err):
-                facts.waiting = task
-        yield
-    return facts
+def absent_node_key(snapshot: Snapshot, assessment: Assessment) -> str:
+    """Return the `caused_by` of a lost or rebooting node that had the last task of a missing replica, or ""."""
+    node_ids = {slot.node_id for slot in assessment.slots if slot.node_id and not slot.is_filled}
+    rebooting_ids = rebooting_node_ids(snapshot) if node_ids else ()
+    absent_ids = [id for id in node_ids if id in rebooting_ids or ((node := snapshot.node(id)) and is_lost(node))]
+    return node_down_key(min(absent_ids)) if absent_ids else ""
 
 
-def _absent_node(snapshot: Snapshot, service: Service, absent_node_ids: Collection[str]) -> Steps[str]:
-    """Tasks without a slot are skipped: a global service does not miss the task of a lost node."""
-    last_by_slot: dict[int, Task] = {}
-    for batch in _task_batches(snapshot, service):
-        for task in batch:
-            if task.slot and task.node_id and task.attempt >= last_by_slot.get(task.slot, task).attempt:
-                last_by_slot[task.slot] = task
-        yield
-    return min((task.node_id for task in last_by_slot.values() if task.node_id in absent_node_ids), default="")
-
-
-def _task_batches(snapshot: Snapshot, service: Service) -> Iterator[list[Task]]:
-    tasks, ids = snapshot.tables.of("task"), iter(snapshot.ids_by(Task, "service", service.id))
-    while batch := [tasks[id] for id in islice(ids, TASKS_PER_STEP)]:
-        yield batch
-
-
-def _add_failure(facts: _TaskFacts, service: Service, task: Task, now: float) -> None:
-    facts.last_failure = _later(facts.last_failure, task)
-    if task.spec_version == service.spec_version - 1:
-        facts.last_rolled_back = _later(facts.last_rolled_back, task)
-    is_current = (task.spec_version, task.job_iteration) == (service.spec_version, service.job_status.iteration)
-    if is_current and task.status.timestamp > now - WINDOW_SECONDS:
-        facts.failures += 1
-        facts.oom_kills += task.status.container_status is not None and task.status.container_status.oom_killed
-
-
-def _later(first: Task | None, second: Task) -> Task:
-    return second if first is None or second.status.timestamp > first.status.timestamp else first
-
-
-def _task_alerts(
-    service: Service, row: pb.ServiceMetrics, facts: _TaskFacts, firing: Collection[str], now: float
-) -> Findings:
-    missing, failing_key = row.replicas_desired - row.replicas_running, alert_key("PyswarmTasksFailing", service.id)
-    last_error = task_error(facts.last_failure) if facts.last_failure else ""
+def _is_failing(service: Service, assessment: Assessment, failure_count: int, firing: Collection[str]) -> bool:
     # A long back-off leaves few failures in the window, so the alert ends only when there are none.
-    is_unrecovered = facts.failures or (facts.last_failure and (missing > 0 or facts.is_restarting))
-    if facts.failures > FAILURES_MAX or (failing_key in firing and is_unrecovered):
-        alert = _service_alert("PyswarmTasksFailing", service, cause=last_error)
-        yield replace(alert, caused_by=alert_key("PyswarmCronRunFailed", service.id))
-    if facts.oom_kills > OOM_KILLS_MAX or (facts.oom_kills and alert_key("PyswarmOutOfMemory", service.id) in firing):
-        yield replace(_service_alert("PyswarmOutOfMemory", service), caused_by=failing_key)
+    is_unrecovered = failure_count or (assessment.failed and (assessment.health.missing or assessment.is_restarting))
+    was_failing = alert_key("PyswarmTasksFailing", service.id) in firing
+    return failure_count > FAILURES_MAX or (was_failing and bool(is_unrecovered))
 
+
+def _failure_alerts(
+    service: Service,
+    assessment: Assessment,
+    is_failing: bool,
+    survived_oom_kills: CounterWindow[str],
+    firing: Collection[str],
+) -> Findings:
+    failing_key = alert_key("PyswarmTasksFailing", service.id)
+    if is_failing:
+        alert = service_alert("PyswarmTasksFailing", service, cause=_last_error(assessment.failed))
+        is_scheduled = service.spec.schedule is not None
+        caused_by = alert_key("PyswarmCronRunFailed", service.id) if is_scheduled else route_down_key(service.id)
+        yield replace(alert, caused_by=caused_by)
+    containers = filter(None, (task.status.container_status for task in assessment.recent_failures))
+    oom_kills = sum(container.oom_killed for container in containers) + survived_oom_kills.increase[service.id]
+    if oom_kills > OOM_KILLS_MAX or (oom_kills and alert_key("PyswarmOutOfMemory", service.id) in firing):
+        yield replace(service_alert("PyswarmOutOfMemory", service), caused_by=failing_key)
+    elif not survived_oom_kills.is_full and not assessment.failed:
+        yield Unknown("PyswarmOutOfMemory", service.id)
+
+
+def _replica_alerts(
+    snapshot: Snapshot, service: Service, assessment: Assessment, is_failing: bool, now: float
+) -> Findings:
+    health = assessment.health
     is_updating = service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
-    is_progressing = is_updating and now - facts.last_started_at < PROGRESS_SECONDS
-    if missing > 0 and not is_progressing:
-        cause = service.hold.why if service.hold else _why_missing(facts.waiting, last_error, facts.failures)
-        alert = _service_alert("PyswarmReplicasMissing", service, cause=cause, value=str(missing))
-        is_proxy_down = service.spec.name == PROXY_NAME and not row.replicas_running
-        caused_by = PROXY_DOWN_KEY if is_proxy_down else failing_key
-        yield replace(alert, caused_by=node_down_key(facts.absent_node_id) if facts.absent_node_id else caused_by)
-    elif missing > 0 or facts.is_restarting:
+    tasks = chain(assessment.steady, (task for slot in assessment.slots for task in slot.live))
+    is_progressing = is_updating and any(now - task.status.running_at < PROGRESS_SECONDS for task in tasks)
+    caused_by = alert_key("PyswarmTasksFailing", service.id) if is_failing else route_down_key(service.id)
+    if health.missing and not is_progressing:
+        cause = health.cause or health.message
+        alert = service_alert("PyswarmReplicasMissing", service, cause=cause, value=str(health.missing))
+        is_proxy_down = service.spec.name == PROXY_NAME and not snapshot.running_of_service(service.id)
+        node_key = absent_node_key(snapshot, assessment)
+        yield replace(alert, caused_by=node_key or (PROXY_DOWN_KEY if is_proxy_down else caused_by))
+    elif health.missing or assessment.is_restarting:
         yield Unknown("PyswarmReplicasMissing", service.id)
 
-    if row.tasks_not_serving and not is_progressing:
-        cause, _, remedy = row.port_problem.partition("\n")
-        alert = _service_alert("PyswarmPortNotServed", service, cause=cause)
-        yield replace(alert, remedy=remedy, caused_by=failing_key)
-    elif row.tasks_not_serving or facts.is_restarting:
+    if (problem := assessment.port_problem) and not is_progressing:
+        alert = service_alert("PyswarmPortNotServed", service, cause=problem.message)
+        yield replace(alert, remedy=problem.remedy, caused_by=caused_by)
+    elif problem or assessment.is_restarting:
         yield Unknown("PyswarmPortNotServed", service.id)
 
 
-def _why_missing(waiting: Task | None, last_error: str, recent_failures: int) -> str:
-    if waiting is None:
-        return last_error
-    return waiting.status.err or (last_error if recent_failures else waiting.status.message)
+def _last_error(failed: Iterable[Task]) -> str:
+    last = max(failed, key=lambda task: task.status.timestamp, default=None)
+    return "" if last is None else task_error(last)
 
 
-def _operation_alerts(
-    service: Service, row: pb.ServiceMetrics, facts: _TaskFacts, now: float
-) -> Iterator[Alert | Unknown]:
+def _operation_alerts(service: Service, row: pb.ServiceMetrics, assessment: Assessment, now: float) -> Findings:
     update = service.update_status
     if row.is_update_paused:
-        alert = _service_alert("PyswarmUpdatePaused", service, cause=update.message)
+        alert = service_alert("PyswarmUpdatePaused", service, cause=update.message)
         yield replace(alert, caused_by=alert_key("PyswarmTasksFailing", service.id))
     if row.HasField("rolled_back_at") and now - row.rolled_back_at < ROLLBACK_SECONDS:
         # The message has the cause only until the rollback is complete.
         message = update.message if update.state is UpdateState.ROLLBACK_STARTED else ""
-        cause = task_error(facts.last_rolled_back) if facts.last_rolled_back else message
-        yield _service_alert("PyswarmUpdateRolledBack", service, cause=cause, since=row.rolled_back_at)
+        cause = _last_error(t for t in assessment.failed if t.spec_version == service.spec_version - 1) or message
+        yield service_alert("PyswarmUpdateRolledBack", service, cause=cause, since=row.rolled_back_at)
     if row.is_cron_run_failed and (run := last_ended_run(service)) is not None:
-        task = facts.last_failure
-        cause = task_error(task) if task is not None and task.job_iteration == run.iteration else run.message
-        yield _service_alert("PyswarmCronRunFailed", service, cause=cause, since=run.ended_at)
+        cause = _last_error(task for task in assessment.failed if task.job_iteration == run.iteration) or run.message
+        yield service_alert("PyswarmCronRunFailed", service, cause=cause, since=run.ended_at)
     elif service.spec.schedule is not None and not row.HasField("is_cron_run_failed"):
         yield Unknown("PyswarmCronRunFailed", service.id)
     if row.is_autoscale_at_max:
-        yield _service_alert("PyswarmAutoscalerAtMaximum", service)
+        yield service_alert("PyswarmAutoscalerAtMaximum", service)
 
 
-def _service_alert(rule: str, service: Service, *, cause: str = "", since: float = 0.0, **fields: str) -> Alert:
+def service_alert(rule: str, service: Service, *, cause: str = "", since: float = 0.0, **fields: str) -> Alert:
     subject = Subject("service", service.id, service.spec.name, service.stack)
     return new_alert(rule, subject, cause=without_secrets(cause, service), since=since, service=subject.name, **fields)
 

@@ -54,8 +54,12 @@ def test_ls_is_dockers_table(pyswarm: Any, web: Any) -> None:
     )
 
 
-def test_ls_in_json_has_dockers_keys(pyswarm: Any, web: Any) -> None:
+def test_ls_in_json_has_dockers_keys_and_the_state(pyswarm: Any, web: Any) -> None:
     assert json.loads(pyswarm.ok("service", "ls", "--format", "json")) == {
+        "State": "starting",
+        "Reason": "starting",
+        "Message": "1 of its 2 replicas is starting",
+        "Since": "1970-01-01T00:16:30.000000Z",
         "ID": "webservice01",
         "Name": "web",
         "Mode": "replicated",

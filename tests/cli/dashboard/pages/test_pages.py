@@ -94,8 +94,8 @@ def test_the_overview_lists_problems_before_the_nodes() -> None:
     text = show(BROKEN, "/").text
     problems = text[text.index("Needs attention 4") : text.index("5 of 6 ready")]
     assert "Down w3 4 minutes ago heartbeat timeout" in problems
-    assert f"Degraded shop_web 5/6 {samples.NO_ROOM}" in problems
-    assert "Restarting shop_worker 0/2 task: non-zero exit (137): out of memory · 3 restarts in a row" in problems
+    assert f"Degraded shop_web 5/6 1 of its 6 replicas is without a suitable node: {samples.NO_ROOM}" in problems
+    assert "Down shop_worker 0/2 task: non-zero exit (137): out of memory · 3 restarts in a row" in problems
     assert "shop_api" not in problems, "a rolling update is no problem"
     assert "Waiting for a node shop_web." in text
 

@@ -1,47 +1,45 @@
 """Which status a service, task or node gets."""
 
-from typing import Any
-
 import pytest
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages.status import node_status, service_status, task_status
 from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow
-from pyswarm.proto.model.objects import Hold, JobStatus, Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
-from pyswarm.proto.model.spec import NodeSpec, ReplicatedJob, ServiceMode, ServiceSpec
-from pyswarm.proto.model.states import Availability, JobState, NodeState, TaskState, UpdateState
+from pyswarm.proto.model.health import ServiceHealth
+from pyswarm.proto.model.objects import Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
+from pyswarm.proto.model.spec import NodeSpec
+from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
 
-JOB = ServiceSpec(mode=ServiceMode(replicated_job=ReplicatedJob()))
 READY = Node("n", status=NodeStatus(NodeState.READY))
 
 
 @pytest.mark.parametrize(
-    ("running", "desired", "counts", "fields", "expected"),
+    ("state", "reason", "serving", "update", "expected"),
     [
-        (2, 2, TaskCounts(), {}, "ok Running"),
-        (2, 2, TaskCounts(failed=1, problem="exit 1"), {}, "ok Running"),
-        (2, 2, TaskCounts(failed=3, problem="exit 1"), {}, "warn Unstable"),
-        (0, 2, TaskCounts(starting=2, restarts=Restarts(1)), {}, "bad Restarting"),
-        (1, 2, TaskCounts(starting=1, restarts=Restarts(1)), {}, "warn Restarting"),
-        (0, 1, TaskCounts(pending=1, problem="no node", restarts=Restarts(1)), {}, "bad Down"),
-        (2, 2, TaskCounts(restarts=Restarts(1, is_running=True)), {}, "ok Running"),
-        (2, 2, TaskCounts(restarts=Restarts(2, is_running=True)), {}, "warn Unstable"),
-        (0, 2, TaskCounts(starting=2), {}, "busy Starting"),
-        (1, 2, TaskCounts(pending=1, problem="no node"), {}, "warn Degraded"),
-        (0, 2, TaskCounts(starting=2, problem="exit 1"), {}, "bad Down"),
-        (0, 2, TaskCounts(), {}, "bad Down"),
-        (0, 0, TaskCounts(), {}, "idle No replicas"),
-        (1, 2, TaskCounts(starting=1), {"update_status": UpdateStatus(UpdateState.UPDATING)}, "busy Updating"),
-        (2, 2, TaskCounts(), {"update_status": UpdateStatus(UpdateState.PAUSED)}, "warn Update paused"),
-        (0, 2, TaskCounts(), {"hold": Hold("db is starting")}, "busy Waiting"),
-        (0, 2, TaskCounts(), {"hold": Hold("db is missing", "Create it.")}, "warn Waiting"),
-        (0, 1, TaskCounts(), {"spec": JOB, "job_status": JobStatus(1, JobState.COMPLETE)}, "done Complete"),
-        (0, 1, TaskCounts(), {"spec": JOB, "job_status": JobStatus(1, JobState.FAILED)}, "bad Failed"),
+        ("serving", "ready", 2, UpdateState.UNSET, "ok Serving"),
+        ("serving", "restarted", 2, UpdateState.UNSET, "ok Serving"),
+        ("serving", "unstable", 2, UpdateState.UNSET, "warn Unstable"),
+        ("crash loop", "keeps-exiting", 0, UpdateState.UNSET, "bad Crash loop"),
+        ("crash loop", "keeps-exiting", 1, UpdateState.UNSET, "warn Crash loop"),
+        ("down", "unschedulable", 0, UpdateState.UNSET, "bad Down"),
+        ("degraded", "unschedulable", 1, UpdateState.UNSET, "warn Degraded"),
+        ("starting", "starting", 0, UpdateState.UNSET, "busy Starting"),
+        ("starting", "updating", 1, UpdateState.UPDATING, "busy Updating"),
+        ("serving", "updating", 2, UpdateState.ROLLBACK_STARTED, "busy Rolling back"),
+        ("serving", "update-paused", 2, UpdateState.PAUSED, "warn Update paused"),
+        ("starting", "held", 0, UpdateState.UNSET, "busy Waiting"),
+        ("down", "blocked", 0, UpdateState.UNSET, "bad Down"),
+        ("completed", "scaled-to-zero", 0, UpdateState.UNSET, "idle No replicas"),
+        ("completed", "exited", 0, UpdateState.UNSET, "done Completed"),
+        ("down", "job-failed", 0, UpdateState.UNSET, "bad Failed"),
+        ("hibernating", "of-a-later-version", 0, UpdateState.UNSET, "idle Hibernating"),
     ],
 )
-def test_service_status(running: int, desired: int, counts: TaskCounts, fields: dict[str, Any], expected: str) -> None:
-    status = service_status(ServiceRow(Service("s", **fields), running, desired), counts)
+def test_service_status(state: str, reason: str, serving: int, update: UpdateState, expected: str) -> None:
+    health = ServiceHealth(state, reason, serving=serving)
+    row = ServiceRow(Service("s", update_status=UpdateStatus(update)), serving, 2, health=health)
+    status = service_status(row, TaskCounts())
     assert f"{status.tone} {status.label}" == expected
 
 
@@ -52,7 +50,11 @@ def test_service_status(running: int, desired: int, counts: TaskCounts, fields: 
         (TaskState.READY, Restarts(4, True, 56, "exit 3"), "bad Restarting exit 3 · 4+ restarts in a row, attempt 57"),
         (TaskState.READY, None, "warn Restarting waiting for the restart"),  # as from an older manager
         (TaskState.RUNNING, Restarts(1, cause="exit 3"), "ok Running exit 3 · 1 restart"),
-        (TaskState.RUNNING, Restarts(2, cause="exit 3"), "warn Unstable exit 3 · 2 restarts in a row"),
+        (
+            TaskState.RUNNING,
+            Restarts(2, cause="exit 3", is_crash_loop=True),
+            "warn Crash loop exit 3 · 2 restarts",
+        ),
     ],
 )
 def test_a_task_in_a_crash_loop_is_not_shown_as_ready(state: TaskState, restarts: Restarts, expected: str) -> None:

@@ -176,7 +176,7 @@ def test_a_service_counts_what_waits_and_what_failed_by_reason():
     snapshot = cluster()
     explanation = explain(snapshot, "web", [])
     assert explanation.state == "0 of 1 tasks run"
-    assert explanation.facts == ("1 pending: no reason yet",)
+    assert explanation.facts == ("starting: its task is starting", "1 pending: no reason yet")
     assert explanation.remedies
     web = snapshot.service("web")
     assert web is not None
@@ -231,7 +231,8 @@ def test_a_schedule_shows_when_it_runs_and_why_it_did_not():
     job = a_service("backup", job=ReplicatedJob(1, 1), schedule=schedule)
     job = replace(job, cron=CronStatus(since=1.0, last_at=3600.0, message="run 1 was still active"))
     explanation = explain(Snapshot.of(job, a_revision(job), version=1), "backup", [])
-    assert explanation.facts[:3] == (
+    assert explanation.facts[:4] == (
+        "completed: it waits for its next run",
         "has not run yet",
         "runs at 0 3 * * * (Europe/Berlin)",
         "next at 1970-01-01T02:00:00Z",

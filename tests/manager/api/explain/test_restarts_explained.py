@@ -8,6 +8,7 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.control.explain import explain
+from pyswarm.manager.api.explain.restarts import utc_time
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ReplicatedJob, RestartPolicy, UpdateConfig
@@ -33,8 +34,6 @@ def snapshot_of(service: Service, *objects: Task | Node) -> Snapshot:
         (ONCE, "end", 2, "--restart-max-attempts 1 is used up"),
         (replace(ONCE, window_seconds=900), "fail", 2, "--restart-max-attempts 1 within --restart-window 900s is used"),
         (NEVER, "fail", 1, "--restart-condition none"),
-        (NEVER, "end", 1, "--restart-condition none"),
-        (ON_FAILURE, "end", 1, "--restart-condition on-failure, and it exited with status 0"),
     ],
 )
 def test_the_setting_that_gave_a_slot_up_is_named(policy: RestartPolicy, ending: str, times: int, cause: str):
@@ -56,8 +55,11 @@ def test_a_step_that_has_succeeded_is_not_described_as_broken(policy: RestartPol
     world.settle()
     world.end(*world.running("migrate"))
     world.settle()
-    (remedy,) = explain(world.snapshot, "migrate", []).remedies
-    assert remedy.startswith("If it should run more than once, ")
+    explanation = explain(world.snapshot, "migrate", [])
+    assert (explanation.state, explanation.remedies) == ("completed", ())
+    ended_at = utc_time(world.tasks("migrate")[0].status.timestamp)
+    assert explanation.facts == (f"completed since {ended_at}: it exited with status 0",)
+    assert explain(world.snapshot, "migrate.1", []).remedies == ()
 
 
 def test_a_task_that_was_lost_with_its_node_and_is_not_restarted_is_explained():

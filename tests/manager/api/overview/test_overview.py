@@ -23,6 +23,7 @@ from pyswarm.proto.model.states import MountType, NodeState, TaskState
 from pyswarm.proto.v1 import overview_pb2 as pb
 
 NOW = FakeClock().now()
+LOOP = {"is_crash_loop": True}
 ENDED = {"state": TaskState.FAILED, "desired": TaskState.SHUTDOWN}
 
 
@@ -55,8 +56,14 @@ async def api() -> Any:
 @pytest.mark.parametrize(
     ("history", "expected"),
     [
-        ({0: TaskState.FAILED, 1: TaskState.FAILED, 2: TaskState.FAILED}, Restarts(3, False, 3, "exit 1", "t2")),
-        ({1: TaskState.FAILED, 2: TaskState.FAILED}, Restarts(2, True, 3, "exit 1", "t2")),
+        (
+            {0: TaskState.FAILED, 1: TaskState.FAILED, 2: TaskState.FAILED},
+            Restarts(3, False, 3, "exit 1", "t2", **LOOP),
+        ),
+        (
+            {1: TaskState.FAILED, 2: TaskState.FAILED},
+            Restarts(2, True, 3, "exit 1", "t2", **LOOP),
+        ),
         ({1: TaskState.SHUTDOWN, 2: TaskState.COMPLETE}, Restarts(1, False, 3, "task: exited with status 0", "t2")),
         ({1: TaskState.FAILED, 2: TaskState.SHUTDOWN}, None),
     ],
@@ -96,12 +103,16 @@ async def test_tasks_are_counted_by_what_they_are_doing(api: Api):
         a_task("long-ago", service=web, slot=1, node="n1", since=NOW - 301, err="exit 2", **ENDED),
     )
     state = await api.state()
-    assert state.service_tasks["web"] == TaskCounts(2, 1, 1, 1, 1, "no suitable node", "waits", up_to_date=1)
-    assert state.node_tasks["n1"] == TaskCounts(2, 0, 1, 1, 1, "exit 1", "failed", 2 * 10**9, 4 * GIB)
+    assert state.service_tasks["web"] == TaskCounts(2, 1, 1, 1, 1, up_to_date=1)
+    assert state.node_tasks["n1"] == TaskCounts(2, 0, 1, 1, 1, 2 * 10**9, 4 * GIB)
+    response = await api.read()
+    problems = {c.id: (c.problem, c.problem_task_id) for c in (*response.service_counts, *response.node_counts)}
+    assert (problems["web"], problems["n1"]) == (("no suitable node", "waits"), ("exit 1", "failed"))
+    assert state.services["web"].health.cause == "no suitable node"
     assert (state.services["web"].running, state.services["web"].desired) == (2, 4)
 
     api.clock.advance(300)
-    assert not updated(state, await api.read(after_version=state.version, all_counts=True)).has_failures
+    assert not updated(state, await api.read(after_version=state.version, all_counts=True)).service_tasks["web"].failed
 
 
 async def test_a_response_has_only_what_changed_unless_that_is_unknown(api: Api):

@@ -162,6 +162,17 @@ def test_a_held_service_is_starting_until_its_dependency_is_given_up() -> None:
     assert verdict(world) == ("down", "blocked", 0, 1)
 
 
+def test_the_time_that_a_service_was_held_does_not_count_against_its_start() -> None:
+    world = running(name="step", restart=NEVER)
+    world.create(a_service_spec(depends_on=(Dependency("step", StartCondition.COMPLETED),)))
+    world.run_for(600)
+    world.end(world.running("step")[0])
+    states = set()
+    world.after_round.append(lambda _: states.add(health(world).state))
+    world.run_for(5)
+    assert states == {"starting", "serving"}
+
+
 def test_an_update_is_no_problem_while_its_tasks_start() -> None:
     world = running(replicas=3)
     world.update(a_service_spec(replicas=3, image="registry.lab:5000/web:2"))

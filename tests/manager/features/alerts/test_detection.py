@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 from lib.alert_world import START, AlertWorld
-from lib.builders import a_node, a_service, a_task
+from lib.builders import a_node, a_service, a_service_spec, a_task
 from lib.route_api import routed
 from lib.shapes.parts import nodes_for, replicas, snapshot_of
 from msgspec.structs import replace
@@ -20,11 +20,11 @@ from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.usage.summary import TASKS_PER_STEP
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.conditions import DISK_READ_ONLY, NodeCondition
-from pyswarm.proto.model.objects import STACK_LABEL, JobStatus, TaskStatus, UpdateStatus
+from pyswarm.proto.model.objects import STACK_LABEL, JobStatus, Listeners, TaskStatus, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase, Reboots, RebootState, RebootStep
-from pyswarm.proto.model.spec import ContainerSpec, CronSchedule, ReplicatedJob
-from pyswarm.proto.model.states import JobState, NodeState, TaskState, UpdateState
+from pyswarm.proto.model.spec import ContainerSpec, CronSchedule, ReplicatedJob, RestartPolicy
+from pyswarm.proto.model.states import JobState, NodeState, RestartCondition, TaskState, UpdateState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import BackupPolicy, BackupStatus, BackupTarget, ClusterVolume, ManagedVolume
 from pyswarm.proto.v1 import metrics_pb2
@@ -68,7 +68,7 @@ async def test_a_lost_node_is_one_incident_that_explains_its_tasks_and_volumes(w
 
 
 async def test_a_lost_node_explains_its_manager_and_its_proxy(world: AlertWorld):
-    world.add_proxy(routed("shop_web", "shop.test", protocol="http", replicas=0), nodes=1)
+    world.add_proxy(routed("shop_web", "shop.test", protocol="http"), nodes=1)
     world.change("proxy0", desired_state=TaskState.SHUTDOWN)
     world.silent_managers.add("m2")
     for id in ("m2", "p1"):
@@ -138,6 +138,74 @@ async def test_a_crash_loop_is_detected_without_a_task_history(world: AlertWorld
     world.change("cluster1", spec=replace(world.view.cluster.spec, task_history_retention_limit=1))
     await crash_loop(world)
     assert world.firing == {"TasksFailing"}
+
+
+async def test_a_service_that_exited_with_0_and_is_not_restarted_is_no_incident(world: AlertWorld):
+    world.put(a_service("web", restart=RestartPolicy(RestartCondition.NONE)))
+    world.put(a_task("t0", node="w1", state=TaskState.COMPLETE, desired=TaskState.SHUTDOWN))
+    assert await world.run(900) == set()
+
+
+def route_to_web(world: AlertWorld, **of_spec: object) -> None:
+    routes = routed("shop_web", "shop.example", "www.shop.example", protocol="http").endpoint_spec
+    world.add_proxy(replace(a_service_spec("web", **of_spec), endpoint_spec=routes), nodes=1)
+
+
+@pytest.mark.parametrize(
+    ("of_spec", "cause"),
+    [
+        ({}, "its task is without a suitable node: no suitable node"),
+        ({"replicas": 0}, "it is scaled to 0"),
+        ({"is_global": True, "constraints": ("node.labels.a==b",)}, "no available node matches it"),
+    ],
+)
+async def test_a_route_without_a_task_is_one_critical_incident_within_90_s(world: AlertWorld, of_spec, cause: str):
+    route_to_web(world, **of_spec)
+    world.put(a_task("t0", state=TaskState.PENDING, err="no suitable node"))
+    if of_spec:
+        world.remove("t0")
+    assert await world.run(45) == set()
+    assert await world.run(45) == await world.run(900) == {"RouteDown"}
+    (incident,) = world.incidents
+    assert (incident.severity, incident.command) == ("critical", "pyswarm why web")
+    assert incident.summary == f"http://shop.example is down. Cause: {cause}"
+
+
+async def test_a_route_stays_down_while_its_only_task_is_in_a_crash_loop(world: AlertWorld):
+    route_to_web(world)
+    for _ in range(8):
+        world.crash(restarts=False)
+        await world.run(15)
+        newest = max(world.view.tasks_of_service("web"), key=lambda task: task.attempt)
+        world.change(newest.id, status=TaskStatus(TaskState.RUNNING, world.now, running_at=world.now))
+        await world.run(15)
+    assert "RouteDown" in world.firing
+    assert "RouteDown" in await world.run(30)
+    await world.run(30)
+    assert "RouteDown" not in world.firing
+
+
+async def test_a_route_is_down_if_nothing_listens_on_its_port(world: AlertWorld):
+    route_to_web(world)
+    world.change("t0", status=replace(world.objects["t0"].status, listeners=Listeners((80,))))
+    assert await world.run(600) == {"RouteDown"}
+    assert "nothing listens on 8000" in world.incidents[0].cause
+
+
+async def test_a_route_that_is_down_with_its_node_makes_that_incident_critical(world: AlertWorld):
+    route_to_web(world)
+    lose_worker(world)
+    assert await world.run(90) == {"NodeDown"}
+    assert world.incidents[0].severity == "critical"
+
+
+async def test_a_route_is_not_down_while_one_replica_serves_or_for_a_short_restart(world: AlertWorld):
+    route_to_web(world, replicas=2)
+    assert await world.run(120) == set()
+    world.crash(restarts=False)
+    assert await world.run(45) == set()
+    world.start_task()
+    assert await world.run(60) == set()
 
 
 async def test_a_failed_backup_is_an_incident_within_a_minute_and_names_its_error(world: AlertWorld):
@@ -221,7 +289,7 @@ async def test_a_cause_has_no_check_output_and_no_value_of_a_variable(world: Ale
 
 async def test_a_hostname_stays_on_its_line_and_out_of_the_command(world: AlertWorld):
     world.put(a_node("w1", hostname="$(x) {node_id}\n\x1b[2J", state=NodeState.DOWN))
-    (alert,) = await world.detect()
+    (alert,) = (alert for alert in await world.detect() if not alert.caused_by)
     assert (alert.summary, alert.command) == ("Node $(x) {node_id}. \\u001b[2J is not ready.", "pyswarm why w1")
 
 
@@ -232,7 +300,7 @@ def test_a_name_in_a_command_is_one_word():
 
 
 async def test_few_proxies_are_asked_at_a_time_and_an_outdated_one_is_still_found(world: AlertWorld):
-    world.add_proxy(routed("shop_web", "shop.test", protocol="http", replicas=0), nodes=50)
+    world.add_proxy(routed("shop_web", "shop.test", protocol="http"), nodes=50)
     generation = proxy_files(world.view)["generation"].decode().strip()
     world.proxy_responses = {f"proxy{n}": f"/run/{generation}.sock user\n".encode() for n in range(50)}
     world.proxy_responses["proxy9"] = b"/run/0123.sock user\n"
@@ -272,7 +340,7 @@ async def test_the_failed_tasks_of_a_run_are_no_incident_after_the_next_run(worl
 
 
 async def test_a_proxy_that_cannot_start_is_one_incident(world: AlertWorld):
-    world.add_proxy(routed("shop_web", "shop.test", protocol="http", replicas=0), nodes=1)
+    world.add_proxy(routed("shop_web", "shop.test", protocol="http"), nodes=1)
     world.change("proxy0", status=TaskStatus(TaskState.PREPARING, err="no such image"))
     assert await world.run(330) == {"ProxyDown"}
     assert "PyswarmReplicasMissing" in {alert.rule for alert in await world.detect()}

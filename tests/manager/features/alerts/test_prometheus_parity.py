@@ -21,8 +21,8 @@ from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.routes.haproxy.maps import route_id
 from pyswarm.proto.model.objects import ExternalCA, JobStatus, Listeners, UpdateStatus
 from pyswarm.proto.model.routes import HostCertificate
-from pyswarm.proto.model.spec import Autoscale, CronSchedule, PortConfig, ReplicatedJob
-from pyswarm.proto.model.states import JobState, NodeState, UpdateState
+from pyswarm.proto.model.spec import Autoscale, CronSchedule, PortConfig, ReplicatedJob, RestartPolicy
+from pyswarm.proto.model.states import JobState, NodeState, RestartCondition, TaskState, UpdateState
 from pyswarm.proto.model.volumes import (
     BackupPolicy,
     BackupStatus,
@@ -112,7 +112,7 @@ def cluster_volume(world: AlertWorld, *, used: int = 10, pool: int = 10, copies:
 
 def routes(*, runs: bool = True, generation: str = "", error_percent: int = 0, days: int = 60, error: str = "") -> Step:
     def step(world: AlertWorld, minute: int) -> None:
-        spec = routed("shop_web", HOST, replicas=0)
+        spec = routed("shop_web", HOST)
         if minute == 0:
             world.add_proxy(spec, nodes=1 if runs else 0)
             world.put(HostCertificate(HOST, issuer="acme", expires_at=START + days * DAY, error=error))
@@ -123,6 +123,17 @@ def routes(*, runs: bool = True, generation: str = "", error_percent: int = 0, d
         world.proxy_responses["proxy0"] = f"/run/{loaded}.sock user\n0x1: key={key} use=0 {counters}\n".encode()
 
     return step
+
+
+def lose_routed_task(world: AlertWorld, minute: int) -> None:
+    routes()(world, minute)
+    if minute == 10:
+        world.remove("routed0")
+
+
+def complete(world: AlertWorld) -> None:
+    world.put(a_service("web", restart=RestartPolicy(RestartCondition.NONE)))
+    world.put(a_task("t0", node="w1", state=TaskState.COMPLETE, desired=TaskState.SHUTDOWN))
 
 
 SCENARIOS: list[tuple[str, Step]] = [
@@ -144,6 +155,7 @@ SCENARIOS: list[tuple[str, Step]] = [
     ("RootCAExpiring", at((0,), lambda world: expire_root(world, days=6))),
     ("ExternalCADown", at((0,), break_external_ca)),
     ("ReplicasMissing", at((0,), lambda world: world.put(a_service("web", replicas=2)))),
+    ("", at((0,), complete)),
     ("PortNotServed", at((0,), close_port)),
     ("", at((2, 26, 28, 30), AlertWorld.crash)),
     ("", at((2, 4, 6, 8), AlertWorld.crash)),
@@ -182,6 +194,7 @@ SCENARIOS: list[tuple[str, Step]] = [
     ("", routes(error_percent=4, days=1)),
     ("ProxyDown ReplicasMissing RouteCertificateFailed", routes(runs=False)),
     ("ProxyOutdated", routes(generation="0123")),
+    ("RouteDown ReplicasMissing", lose_routed_task),
     ("RouteErrors", routes(error_percent=6)),
     ("RouteCertificateFailed", routes(error="port 80 is closed")),
     ("RouteCertificateFailed RouteCertificateExpiring", routes(error="port 80 is closed", days=13)),

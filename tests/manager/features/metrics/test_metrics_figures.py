@@ -23,7 +23,7 @@ def figures_of(snapshot: Snapshot) -> tuple[pb.ClusterMetrics, int]:
     """Return the figures, and the number of steps."""
     figures = pb.ClusterMetrics()
     steps = fill_cluster_metrics(
-        figures, snapshot, rights=UNRESTRICTED, outcomes=Outcomes(), certificate_expiry={"a": 9.0}.get
+        figures, snapshot, rights=UNRESTRICTED, outcomes=Outcomes(), certificate_expiry={"a": 9.0}.get, now=3600.0
     )
     return figures, len(list(steps))
 
@@ -46,7 +46,15 @@ def test_a_task_on_a_lost_node_counts_as_stopping_and_its_replacement_as_pending
     assert {state: n for state, n in figures.tasks_by_state.items() if n} == {"running": 1, "stopping": 1, "pending": 1}
     assert [(n.is_ready, n.HasField("certificate_expires_at")) for n in figures.nodes] == [(True, True), (False, False)]
     assert figures.services[0] == pb.ServiceMetrics(
-        id="web", name="web", replicas_desired=2, replicas_running=1, tasks_pending=1, is_update_paused=True
+        id="web",
+        name="web",
+        replicas_desired=2,
+        replicas_running=1,
+        tasks_pending=1,
+        is_update_paused=True,
+        state="degraded",
+        reason="unschedulable",
+        replicas_missing=1,
     )
 
 
@@ -78,8 +86,10 @@ def test_a_jobs_last_success_outlives_the_next_run():
 
 def test_tasks_are_counted_in_batches():
     web = a_service("web")
-    few, many = (figures_of(snapshot_of([web], replicas(web, count)))[1] for count in (1, 2 * TASKS_PER_STEP + 1))
-    assert many == few + 2
+    nodes = nodes_for(1)
+    sizes = (1, 2 * TASKS_PER_STEP + 1)
+    few, many = (figures_of(snapshot_of([web, *nodes], replicas(web, count, nodes)))[1] for count in sizes)
+    assert many == few + 4, "once to count them, and once to assess their service"
 
 
 def test_the_work_grows_with_the_cluster():

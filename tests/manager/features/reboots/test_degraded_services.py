@@ -4,7 +4,8 @@ import pytest
 from lib.builders import a_service_spec
 from lib.reboot_world import RebootWorld
 
-from pyswarm.manager.features.reboots.degraded_services import STARTING_SECONDS, degraded_service_ids
+from pyswarm.common.rules.slot_health import STARTING_SECONDS
+from pyswarm.manager.features.reboots.checks import degraded_service_ids
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.reboots import RebootPhase, RebootState
 

@@ -1,0 +1,53 @@
+"""Find the routes that no task serves, from the assessment of their services (pure)."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pyswarm.common.rules.health import Assessment
+from pyswarm.common.rules.served_ports import PortProblem, port_problem
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.features.routes.handover import pending_handovers
+from pyswarm.manager.features.routes.table import ServiceRoute
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.health import HealthState
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.routes import Route
+
+
+class RouteHealth(NamedTuple):
+    """`outage` is why requests fail, or "". `port_problem` is about the route's target port."""
+
+    assessment: Assessment
+    outage: str
+    port_problem: PortProblem | None
+
+
+def route_health(snapshot: Snapshot, routes: Sequence[ServiceRoute], *, now: float) -> dict[Route, RouteHealth]:
+    """Redirects are left out, since they need no task."""
+    assessor, result = Assessor(snapshot, now=now), {}
+    assessments: dict[str, Assessment] = {}
+    by_target: dict[tuple[str, int], RouteHealth] = {}
+    for route, service in routes:
+        if route.options.redirect:
+            continue
+        if service.id not in assessments:
+            assessments[service.id] = assessor.assess(service)
+        if (target := (service.id, route.target_port)) not in by_target:
+            by_target[target] = _target_health(snapshot, service, assessments[service.id], route.target_port)
+        result[route] = by_target[target]
+    # A route that moves to another service stays with the previous one until then.
+    if any(health.outage for health in result.values()):
+        result |= {route: result[route]._replace(outage="") for route in pending_handovers(snapshot) if route in result}
+    return result
+
+
+def _target_health(snapshot: Snapshot, service: Service, assessment: Assessment, port: int) -> RouteHealth:
+    health, problem = assessment.health, None
+    if assessment.port_problem is not None:
+        problem = port_problem(service, snapshot.tasks_of_service(service.id), only_port=port)
+    if problem is not None and problem.not_serving == problem.running:
+        return RouteHealth(assessment, problem.cause, problem)
+    # The tasks of a crash loop serve only for moments.
+    has_lasting_task = bool(assessment.steady) or any(slot.is_serving and slot.is_filled for slot in assessment.slots)
+    is_down = not health.serving or (health.state == HealthState.CRASH_LOOP and not has_lasting_task)
+    return RouteHealth(assessment, health.text if is_down else "", problem)
