@@ -20,10 +20,10 @@ from pyswarm.common.docker_api.container_state import UP, ContainerView
 from pyswarm.common.docker_api.host_config_json import host_config_json
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
 from pyswarm.common.docker_api.times import nanoseconds, rfc3339
+from pyswarm.common.specs.runtime_config import spec_from_config
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.resources import Resources
-from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, LogDriver, Mount, Ulimit
+from pyswarm.proto.model.spec import HealthConfig, LogDriver
 from pyswarm.proto.model.standalone import StandaloneEndpoint, StandaloneSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -79,39 +79,9 @@ def spec_of(record: ContainerView) -> StandaloneSpec:
         spec = from_message(record.standalone.spec, StandaloneSpec)
         # The runtime's log driver includes the node's defaults.
         return replace(spec, log_driver=from_message(config.log_driver, LogDriver)) if config.log_driver.name else spec
-    container_spec = ContainerSpec(
-        image=config.image,
-        command=tuple(config.entrypoint),
-        args=tuple(config.args),
-        env=tuple(config.env),
-        dir=config.dir,
-        user=config.user,
-        domainname=config.domainname,
-        labels=dict(config.labels),
-        mounts=tuple(from_message(item, Mount) for item in config.mounts),
-        stop_signal=config.stop_signal,
-        stop_grace_period_seconds=config.stop_grace_period_seconds,
-        capability_add=tuple(config.capability_add),
-        capability_drop=tuple(config.capability_drop),
-        read_only=config.read_only,
-        init=config.init,
-        tty=config.tty,
-        open_stdin=config.open_stdin,
-        dns_servers=tuple(config.dns_servers),
-        dns_search=tuple(config.dns_search),
-        dns_options=tuple(config.dns_options),
-        extra_hosts=tuple(config.extra_hosts),
-        sysctls=dict(config.sysctls),
-        ulimits=tuple(from_message(item, Ulimit) for item in config.ulimits),
-        groups=tuple(config.groups),
-        oom_score_adj=config.oom_score_adj,
-        new_privileges=config.new_privileges,
-        confinement=from_message(config.confinement, Confinement),
-        tuning=from_message(config.tuning, Tuning),
-    )
     return StandaloneSpec(
         name=record.name,
-        container_spec=container_spec,
+        container_spec=spec_from_config(config),
         limits=from_message(record.container.limits, Resources),
         log_driver=from_message(config.log_driver, LogDriver),
         no_entrypoint=config.no_entrypoint,

@@ -1,10 +1,12 @@
 """Find the texts of a spec in which placeholders are expanded, and check them against its mode (pure)."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+
+from msgspec.structs import replace
 
 from pyswarm.common.problems import Problem
 from pyswarm.common.template.actions import actions_in
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, containers_of
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, containers_of
 
 
 def container_texts(spec: ContainerSpec) -> Iterator[str]:
@@ -14,6 +16,22 @@ def container_texts(spec: ContainerSpec) -> Iterator[str]:
         yield from (mount.source, mount.target, mount.subpath)
         if mount.volume is not None:
             yield from (*mount.volume.options.values(), *mount.volume.labels.values())
+
+
+def map_container_texts(spec: ContainerSpec, change: Callable[[str], str]) -> ContainerSpec:
+    """Return the container with `change` applied to each of its `container_texts`."""
+
+    def changed(mount: Mount) -> Mount:
+        if (volume := mount.volume) is not None:
+            options = {name: change(text) for name, text in volume.options.items()}
+            labels = {name: change(text) for name, text in volume.labels.items()}
+            volume = replace(volume, options=options, labels=labels)
+        source, target, subpath = map(change, (mount.source, mount.target, mount.subpath))
+        return replace(mount, source=source, target=target, subpath=subpath, volume=volume)
+
+    return replace(
+        spec, env=tuple(map(change, spec.env)), hostname=change(spec.hostname), mounts=tuple(map(changed, spec.mounts))
+    )
 
 
 def ordinal_problems(spec: ServiceSpec) -> Iterator[Problem]:

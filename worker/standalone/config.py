@@ -6,6 +6,8 @@ from typing import TypeVar
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from pyswarm.common.specs.runtime_config import config_from_spec
+from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.confinement import OF_CONTAINER, OF_THE_NODE, Confinement, Tuning
 from pyswarm.proto.model.networks import HOST
@@ -16,8 +18,6 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 S = TypeVar("S", bound=Struct)
-
-_TASK_LABEL = "pyswarm.task"
 
 
 def with_ids(spec: StandaloneSpec, id_of: Callable[[str], str]) -> StandaloneSpec:
@@ -58,48 +58,28 @@ def hostname_of(container_id: str, spec: StandaloneSpec, *, node_hostname: str, 
 
 
 def runtime_config(spec: StandaloneSpec, hostname: str) -> pb.ContainerConfig:
-    """Return the configuration common to all runs; the network is passed at each start."""
+    """Return the configuration common to all runs; the network and `hosts_of` are passed at each start."""
     container = spec.container_spec
     uses_host_uts = (container.confinement or Confinement()).uts_namespace == OF_THE_NODE
     rows, columns = spec.console_size or (0, 0)
-    return pb.ContainerConfig(
+    effective = replace(
+        container,
+        hostname="" if uses_host_uts else hostname,
+        # Drop the task label: the agent removes labelled containers that belong to no known task.
+        labels={name: value for name, value in container.labels.items() if name != TASK_LABEL},
+        stop_grace_period_seconds=max(container.stop_grace_period_seconds, 0.0),
+        extra_hosts=(),
+    )
+    return config_from_spec(
+        effective,
         name=spec.name,
         restartable=True,
         volatile=spec.auto_remove,
         keeps_volumes=True,
-        image=container.image,
-        entrypoint=container.command,
         no_entrypoint=spec.no_entrypoint,
-        args=container.args,
-        env=container.env,
-        dir=container.dir,
-        user=container.user,
-        groups=container.groups,
-        hostname="" if uses_host_uts else hostname,
-        domainname=container.domainname,
-        # Drop the task label: the agent removes labelled containers that belong to no known task.
-        labels={name: value for name, value in container.labels.items() if name != _TASK_LABEL},
         annotations=spec.annotations,
-        mounts=[to_message(mount, types_pb2.Mount) for mount in container.mounts],
         volumes_from=spec.volumes_from,
-        capability_add=container.capability_add,
-        capability_drop=container.capability_drop,
-        new_privileges=container.new_privileges,
-        confinement=to_message(container.confinement, types_pb2.Confinement) if container.confinement else None,
-        read_only=container.read_only,
-        init=container.init,
         limits=to_message(spec.limits, types_pb2.Resources),
-        tuning=to_message(container.tuning, types_pb2.Tuning) if container.tuning else None,
-        ulimits=[to_message(limit, types_pb2.Ulimit) for limit in container.ulimits],
-        sysctls=container.sysctls,
-        oom_score_adj=container.oom_score_adj,
-        stop_signal=container.stop_signal,
-        stop_grace_period_seconds=max(container.stop_grace_period_seconds, 0.0),
-        dns_servers=container.dns_servers,
-        dns_search=container.dns_search,
-        dns_options=container.dns_options,
-        tty=container.tty,
-        open_stdin=container.open_stdin,
         stdin_once=spec.stdin_once,
         console_size=pb.TerminalSize(rows=rows, columns=columns) if rows or columns else None,
         log_driver=to_message(spec.log_driver, types_pb2.LogDriver),

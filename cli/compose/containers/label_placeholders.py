@@ -7,13 +7,12 @@ service is stored with their values. Other placeholders are left to the node (`c
 import re
 from collections.abc import Mapping
 
-from msgspec.structs import replace
-
 from pyswarm.cli.compose.document import failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.reader import Section
 from pyswarm.common.template.placeholders import placeholder_names, substitute_placeholders
-from pyswarm.proto.model.spec import ContainerSpec, Mount, TaskSpec, map_containers
+from pyswarm.common.template.spec_texts import map_container_texts
+from pyswarm.proto.model.spec import TaskSpec, map_containers
 
 CHARACTERS_MAX = 64 * 1024
 """The total expansion per service: a small file could otherwise repeat a long label until memory runs out."""
@@ -30,7 +29,7 @@ def expand_label_placeholders(
 ) -> TaskSpec:
     """Return `task` with `labels` in each container's environment, hostname and mounts. Raises InvalidStackFile."""
     expander = _LabelExpander({**labels, _IMAGE_LABEL: task.container_spec.image}, service)
-    expanded = map_containers(task, expander.container)
+    expanded = map_containers(task, lambda container: map_container_texts(container, expander.text))
     for name in sorted(expander.missing):
         predicate = f"has no label {name} under deploy.labels: its placeholder is left empty"
         warnings.add(service.location, service.path, predicate)
@@ -46,21 +45,6 @@ class _LabelExpander:
         self._characters = 0
         self.missing: set[str] = set()
 
-    def container(self, container: ContainerSpec) -> ContainerSpec:
-        return replace(
-            container,
-            env=tuple(map(self.text, container.env)),
-            hostname=self.text(container.hostname),
-            mounts=tuple(map(self.mount, container.mounts)),
-        )
-
-    def mount(self, mount: Mount) -> Mount:
-        volume = mount.volume
-        if volume is not None:
-            volume = replace(volume, options=self._values(volume.options), labels=self._values(volume.labels))
-        source, target, subpath = map(self.text, (mount.source, mount.target, mount.subpath))
-        return replace(mount, source=source, target=target, subpath=subpath, volume=volume)
-
     def text(self, text: str) -> str:
         if ".Service.Labels" not in text:
             return text
@@ -71,9 +55,6 @@ class _LabelExpander:
             message = f"{self._service.path}: a substituted label contains braces that would be read as a placeholder"
             raise failure(self._service.location, message, _LITERAL_VALUE_REMEDY)
         return expanded
-
-    def _values(self, texts: Mapping[str, str]) -> dict[str, str]:
-        return {name: self.text(text) for name, text in texts.items()}
 
     def _value(self, match: re.Match[str]) -> str:
         name = "".join(match.groups(""))

@@ -5,14 +5,16 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.specs.gpu_reservations import with_gpus_named
+from pyswarm.common.specs.runtime_config import config_from_spec
 from pyswarm.common.template.placeholders import render_placeholders
+from pyswarm.common.template.spec_texts import map_container_texts
 from pyswarm.common.values.container_name import CONTAINER_LABEL
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import GenericResource
-from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount, container_names, switches_of
+from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount, container_names
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
@@ -37,7 +39,6 @@ def container_config(
     task, member = accepted.task, member or members_of(accepted)[-1]
     spec = expand_spec(member.spec, template_values(accepted, node_id, node, joined.address))
     hostname = spec.hostname or (node.hostname if joined.namespace == HOST else task.id[:12])
-    confinement = spec.confinement and with_gpus_named(spec.confinement, member.generic)
     labels = {
         **spec.labels,
         "pyswarm.task": task.id,
@@ -49,51 +50,27 @@ def container_config(
     }
     if accepted.spec.companions:
         labels[CONTAINER_LABEL] = member.companion_name or container_names(accepted.spec)[0]
-    return pb.ContainerConfig(
-        image=spec.image,
-        entrypoint=spec.command,
-        args=spec.args,
+    effective = replace(
+        spec,
         env=(*spec.env, *_resource_variables(member.generic)),
-        dir=spec.dir,
-        user=spec.user,
         hostname=hostname,
         labels=labels,
         # The agent enforces `exclusive`, and the scheduler `single_node`; an older runtime would refuse the fields.
-        mounts=[
-            to_message(replace(mount, exclusive=False, single_node=False), types_pb2.Mount)
-            for mount in (*spec.mounts, *files)
-        ],
-        capability_add=spec.capability_add,
-        capability_drop=spec.capability_drop,
-        read_only=spec.read_only,
-        init=spec.init,
-        limits=to_message(member.limits, types_pb2.Resources),
-        network_namespace=joined.namespace,
-        stop_signal=spec.stop_signal,
-        stop_grace_period_seconds=spec.stop_grace_period_seconds,
+        mounts=tuple(replace(mount, exclusive=False, single_node=False) for mount in (*spec.mounts, *files)),
         # The node's DNS server forwards unknown names to the service's own DNS servers.
         dns_servers=(EMBEDDED_DNS_ADDRESS,) if joined.has_embedded_dns else spec.dns_servers,
-        dns_search=spec.dns_search,
-        dns_options=spec.dns_options,
+        extra_hosts=tuple(_extra_hosts(spec, hostname, joined)),
+        confinement=spec.confinement and with_gpus_named(spec.confinement, member.generic),
+    )
+    return config_from_spec(
+        effective,
+        limits=to_message(member.limits, types_pb2.Resources),
+        network_namespace=joined.namespace,
         machines_resolver=joined.gateway,
-        extra_hosts=_extra_hosts(spec, hostname, joined),
-        sysctls=spec.sysctls,
-        ulimits=[to_message(limit, types_pb2.Ulimit) for limit in spec.ulimits],
-        tty=spec.tty,
-        open_stdin=spec.open_stdin,
-        groups=spec.groups,
-        oom_score_adj=spec.oom_score_adj,
-        new_privileges=spec.new_privileges,
-        domainname=spec.domainname,
-        confinement=None if confinement is None else to_message(confinement, types_pb2.Confinement),
-        tuning=None if spec.tuning is None else to_message(spec.tuning, types_pb2.Tuning),
         log_driver=to_message(accepted.spec.log_driver, types_pb2.LogDriver),
-        isolation=spec.isolation,
-        credential_spec=spec.credential_spec,
         # A sidecar is restarted in place, but never after a reboot, like its task.
         restartable=member.is_sidecar,
         volatile=member.is_sidecar,
-        **switches_of(spec),
     )
 
 
@@ -128,26 +105,4 @@ def _resource_variables(resources: Sequence[GenericResource]) -> tuple[str, ...]
 
 def expand_spec(spec: ContainerSpec, values: Mapping[str, str]) -> ContainerSpec:
     """Return a container's spec with its placeholders filled in. Raises InvalidArgument."""
-    return replace(
-        spec,
-        env=tuple(render_placeholders(variable, values) for variable in spec.env),
-        hostname=render_placeholders(spec.hostname, values),
-        mounts=tuple(_expand_mount(mount, values) for mount in spec.mounts),
-    )
-
-
-def _expand_mount(mount: Mount, values: Mapping[str, str]) -> Mount:
-    volume = mount.volume
-    if volume is not None:
-        options, labels = (
-            {name: render_placeholders(text, values) for name, text in texts.items()}
-            for texts in (volume.options, volume.labels)
-        )
-        volume = replace(volume, options=options, labels=labels)
-    return replace(
-        mount,
-        source=render_placeholders(mount.source, values),
-        target=render_placeholders(mount.target, values),
-        subpath=mount.subpath and render_placeholders(mount.subpath, values),
-        volume=volume,
-    )
+    return map_container_texts(spec, lambda text: render_placeholders(text, values))
