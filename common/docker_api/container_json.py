@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.docker_api.cluster.meta_json import Json, without_empty
 from pyswarm.common.docker_api.container_body.create import ATTACH_FIELDS, DEFAULT_GRACE_SECONDS
 from pyswarm.common.docker_api.container_body.mounts import clean_path
 from pyswarm.common.docker_api.container_networks_mounts import (
@@ -17,9 +18,10 @@ from pyswarm.common.docker_api.container_networks_mounts import (
     open_ports,
 )
 from pyswarm.common.docker_api.container_state import UP, ContainerView
+from pyswarm.common.docker_api.field_tables import HEALTHCHECK, to_json
 from pyswarm.common.docker_api.host_config_json import host_config_json
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
-from pyswarm.common.docker_api.times import nanoseconds, rfc3339
+from pyswarm.common.docker_api.times import rfc3339
 from pyswarm.common.specs.runtime_config import spec_from_config
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.resources import Resources
@@ -27,8 +29,6 @@ from pyswarm.proto.model.spec import HealthConfig, LogDriver
 from pyswarm.proto.model.standalone import StandaloneEndpoint, StandaloneSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
-
-Json = dict[str, Any]
 
 STORAGE_DRIVER: Final = "overlay2"
 _ETC_FILES: Final = {"ResolvConfPath": "resolv.conf", "HostnamePath": "hostname", "HostsPath": "hosts"}
@@ -186,19 +186,10 @@ def _config(record: ContainerView, spec: StandaloneSpec, sent: JsonObject | None
 
 
 def _healthcheck(check: HealthConfig, sent: JsonObject, image_check: object) -> Json:
-    configured = {
-        # The spec has the request's `Shell` in the place of CMD-SHELL.
-        "Test": list(sent.texts("Test") or check.test),
-        "Interval": nanoseconds(check.interval_seconds),
-        "Timeout": nanoseconds(check.timeout_seconds),
-        "StartPeriod": nanoseconds(check.start_period_seconds),
-        "StartInterval": nanoseconds(check.start_interval_seconds),
-        "Retries": check.retries,
-    }
-    return {
-        **(image_check if isinstance(image_check, dict) else {}),
-        **{name: value for name, value in configured.items() if value},
-    }
+    # The spec has the request's `Shell` in the place of CMD-SHELL.
+    configured = to_json(replace(check, test=sent.texts("Test") or check.test), HEALTHCHECK)
+    configured["Retries"] = configured.pop("Retries")  # Docker prints it last
+    return (image_check if isinstance(image_check, dict) else {}) | without_empty(configured)
 
 
 def _network_settings(record: ContainerView, image: Mapping[str, Any], version: tuple[int, int]) -> Json:

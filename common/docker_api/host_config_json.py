@@ -4,9 +4,12 @@ It is built from the typed spec. Fields that a client sent to the API are echoed
 in or they may have been updated since.
 """
 
-from typing import Any, Final
+from typing import Final
 
-from pyswarm.common.docker_api.container_body.limits import RATES, TUNING_FIELDS, memory_and_swap
+from pyswarm.common.docker_api.cluster.meta_json import Json, without_empty
+from pyswarm.common.docker_api.container_body.limits import memory_and_swap
+from pyswarm.common.docker_api.field_tables import to_json
+from pyswarm.common.docker_api.host_config_fields import TUNING, confinement_json
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.mount_text import propagation_of
 from pyswarm.common.specs.security_options import security_texts
@@ -15,8 +18,6 @@ from pyswarm.proto.model.resources import PIDS_MAX
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.standalone import PortBinding, StandaloneSpec
 from pyswarm.proto.model.states import MountType
-
-Json = dict[str, Any]
 
 _DEFAULT_SHM_BYTES: Final = 64 << 20
 _ECHOED: Final = """Binds Mounts Tmpfs ContainerIDFile NetworkMode PortBindings VolumeDriver VolumesFrom Dns DnsOptions
@@ -65,7 +66,7 @@ def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tup
         "Annotations": dict(spec.annotations),
         "Init": container_spec.init,
     }
-    config |= {name: value for name, value in optional.items() if value}
+    config |= without_empty(optional)
     if sent is not None:
         config = {name: value for name, value in config.items() if name not in _MOUNT_FIELDS} | {"Binds": None}
         config |= {name: sent.value(name) for name in _ECHOED if sent.value(name) not in (None, "")}
@@ -96,35 +97,11 @@ def _confinement(confinement: Confinement, *, new_privileges: bool) -> Json:
         else (MASKED_PATHS, READONLY_PATHS)
     )
     options = [text for text in security_texts(confinement) if not text.startswith("systempaths")]
-    devices = [
-        {
-            "PathOnHost": device.source,
-            "PathInContainer": device.target or device.source,
-            "CgroupPermissions": device.permissions or "rwm",
-        }
-        for device in confinement.devices
-    ]
-    requests = [
-        {
-            "Driver": request.driver,
-            "Count": request.count,
-            "DeviceIDs": list(request.ids) or None,
-            "Capabilities": [list(request.capabilities)] if request.capabilities else None,
-            "Options": dict(request.options),
-        }
-        for request in confinement.device_requests
-    ]
     return {
         "Privileged": confinement.privileged,
         "SecurityOpt": [*options, *(() if new_privileges else ["no-new-privileges"])] or None,
-        "CgroupnsMode": confinement.cgroup_namespace or "private",
-        "IpcMode": confinement.ipc_namespace or "private",
-        "PidMode": confinement.pid_namespace,
-        "UTSMode": confinement.uts_namespace,
+        **confinement_json(confinement),
         "ShmSize": confinement.shm_size_bytes or _DEFAULT_SHM_BYTES,
-        "Devices": devices or None,
-        "DeviceCgroupRules": list(confinement.device_rules) or None,
-        "DeviceRequests": requests or None,
         "MaskedPaths": None if confinement.privileged else list(masked),
         "ReadonlyPaths": None if confinement.privileged else list(read_only),
     }
@@ -132,23 +109,12 @@ def _confinement(confinement: Confinement, *, new_privileges: bool) -> Json:
 
 def _limits(spec: StandaloneSpec) -> Json:
     limits, tuning = spec.limits, spec.container_spec.tuning or Tuning()
-    devices = tuning.device_limits
     return {
         "Memory": limits.memory_bytes,
         "MemorySwap": memory_and_swap(limits),
         "NanoCpus": limits.nano_cpus,
         "PidsLimit": limits.pids if 0 < limits.pids < PIDS_MAX else None,
-        **{member: getattr(tuning, field) for member, field in TUNING_FIELDS.items()},
-        "CpusetCpus": tuning.cpuset_cpus,
-        "CpusetMems": tuning.cpuset_mems,
-        "CgroupParent": tuning.cgroup_parent,
-        "MemorySwappiness": int(tuning.swappiness) if tuning.swappiness else None,
-        "OomKillDisable": tuning.oom_kill_disable,
-        "BlkioWeightDevice": [{"Path": dev.path, "Weight": dev.weight} for dev in devices if dev.weight] or None,
-        **{
-            member: [{"Path": dev.path, "Rate": getattr(dev, field)} for dev in devices if getattr(dev, field)] or None
-            for member, field in RATES.items()
-        },
+        **to_json(tuning, TUNING),
         **dict.fromkeys(("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"), 0),
     }
 
@@ -160,7 +126,7 @@ def _mounts(mounts: tuple[Mount, ...]) -> Json:
         if mount.type is MountType.TASK:
             continue  # Docker has no equivalent
         if mount.type is MountType.IMAGE:
-            options = _without_empty({"Subpath": mount.subpath})
+            options = without_empty({"Subpath": mount.subpath})
             others.append({"Type": "image", "Source": mount.source, "Target": mount.target, "ImageOptions": options})
         elif mount.type is MountType.TMPFS:
             size = [f"size={mount.tmpfs_size_bytes}"] if mount.tmpfs_size_bytes else []
@@ -194,19 +160,15 @@ def _mount(mount: Mount) -> Json:
         "NoCopy": mount.no_copy,
         "Subpath": mount.subpath,
         "Labels": volume and dict(volume.labels),
-        "DriverConfig": volume and _without_empty({"Name": volume.driver, "Options": dict(volume.options)}),
+        "DriverConfig": volume and without_empty({"Name": volume.driver, "Options": dict(volume.options)}),
     }
-    return _without_empty(
+    return without_empty(
         {
             "Type": mount.type.name.lower(),
             "Source": mount.source,
             "Target": mount.target,
             "ReadOnly": mount.read_only,
-            "BindOptions": _without_empty(bind),
-            "VolumeOptions": _without_empty(volume_options),
+            "BindOptions": without_empty(bind),
+            "VolumeOptions": without_empty(volume_options),
         }
     )
-
-
-def _without_empty(fields: Json) -> Json:
-    return {name: value for name, value in fields.items() if value}

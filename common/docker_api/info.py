@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
+from pyswarm.common.docker_api.cluster.meta_json import generic_resource_json
 from pyswarm.common.docker_api.drivers import DRIVERS
 from pyswarm.common.docker_api.times import rfc3339
 from pyswarm.common.docker_api.versions import docker_release
@@ -77,13 +78,7 @@ def info_json(
         "RegistryConfig": _registries(settings.insecure_registries, mirrors=list(settings.registry_mirrors)),
         "NCPU": runtime.capacity.nano_cpus // 1_000_000_000,
         "MemTotal": runtime.capacity.memory_bytes,
-        "GenericResources": [
-            {"NamedResourceSpec": {"Kind": resource.kind, "Value": resource.name}}
-            if resource.name
-            else {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
-            for resource in settings.node_generic_resources
-        ]
-        or None,
+        "GenericResources": [generic_resource_json(item) for item in settings.node_generic_resources] or None,
         "DockerRootDir": machine.root,
         **dict.fromkeys(("HttpProxy", "HttpsProxy", "NoProxy", "Isolation", "InitBinary"), ""),
         "Name": machine.name,

@@ -67,6 +67,18 @@ class JsonObject:
     def integer(self, name: str) -> int:
         return self._get(name, int) or 0
 
+    def seconds(self, name: str) -> float:
+        """Read a duration that is given in nanoseconds."""
+        return self.integer(name) / 1e9
+
+    def choice(self, name: str, choices: Mapping[str, T], default: T) -> T:
+        word = self.text(name).lower()
+        if word and word not in choices:
+            raise InvalidArgument(
+                f'{self.path_of(name)} "{word}" is not supported', remedy=f"Use {', '.join(choices)}."
+            )
+        return choices.get(word, default)
+
     def values(self, name: str) -> list[Any]:
         return self._get(name, list) or []
 

@@ -14,19 +14,15 @@ from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.meta_json import Json
 from pyswarm.common.docker_api.cluster.service_json import spec_json
-from pyswarm.common.docker_api.cluster.template_json import json_name, template_json
+from pyswarm.common.docker_api.cluster.template_json import CONTAINER_EXTENSIONS, template_json
 from pyswarm.common.values.standalone_ids import built_in_id
 from pyswarm.proto.model.networks import BUILT_IN, PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import AS_SENT_BYTES_MAX, AsSent
-from pyswarm.proto.model.spec import SWITCHES, ConfigReference, Mount, SecretReference, ServiceSpec, TaskSpec
+from pyswarm.proto.model.spec import ConfigReference, Mount, SecretReference, ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import MountType
 
 _PYSWARM_TEMPLATE_FIELDS: Final = (
-    *(
-        f"ContainerSpec.{name}"
-        for name in ("Readiness", "PreStop", "DrainDelay", "Domainname", "Confinement", "Tuning")
-    ),
-    *(f"ContainerSpec.{name}" for name in (*map(json_name, SWITCHES), "Healthcheck.Headers")),
+    *(f"ContainerSpec.{name}" for name in (*CONTAINER_EXTENSIONS, "Healthcheck.Headers")),
     *(f"ContainerSpec.Mounts.{name}" for name in ("Exclusive", "SingleNode", "CreateSubpath")),
     *(f"ContainerSpec.Mounts.{name}" for name in ("Writable", "SeedImage")),
     *("MainContainer", "Companions", "FSGroup"),

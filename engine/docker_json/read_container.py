@@ -3,6 +3,8 @@
 from typing import Final
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.cluster.template_json import CONTAINER_SPEC, DNS_CONFIG
+from pyswarm.common.docker_api.field_tables import HEALTHCHECK, ULIMIT, from_json
 from pyswarm.common.docker_api.mount_options import OPTIONS, TYPES, read_mount
 from pyswarm.common.rules.windows import check_named_pipe, credential_spec_of, parse_isolation
 from pyswarm.proto.model.confinement import UNCONFINED, Confinement
@@ -24,22 +26,7 @@ _CONSISTENCIES: Final = dict.fromkeys(("default", "consistent", "cached", "deleg
 def read_container(body: RecordingObject) -> ContainerSpec:
     """Raises InvalidArgument naming the field that is malformed or not supported."""
     dns, privileges = body.inner("DNSConfig"), body.inner("Privileges")
-    return ContainerSpec(
-        image=body.text("Image"),
-        labels=body.text_map("Labels"),
-        command=body.texts("Command"),
-        args=body.texts("Args"),
-        hostname=body.text("Hostname"),
-        env=body.texts("Env"),
-        dir=body.text("Dir"),
-        user=body.text("User"),
-        groups=body.texts("Groups"),
-        init=body.flag("Init"),
-        tty=body.flag("TTY"),
-        open_stdin=body.flag("OpenStdin"),
-        read_only=body.flag("ReadOnly"),
-        stop_signal=body.text("StopSignal"),
-        stop_grace_period_seconds=body.seconds("StopGracePeriod", ContainerSpec().stop_grace_period_seconds),
+    container = ContainerSpec(
         mounts=tuple(map(_mount, body.each("Mounts"))),
         secrets=tuple(
             SecretReference(ref.text("SecretID"), ref.text("SecretName"), _file(ref)) for ref in body.each("Secrets")
@@ -47,37 +34,20 @@ def read_container(body: RecordingObject) -> ContainerSpec:
         configs=tuple(
             ConfigReference(ref.text("ConfigID"), ref.text("ConfigName"), _file(ref)) for ref in body.each("Configs")
         ),
-        healthcheck=_health(body.inner("Healthcheck")),
+        healthcheck=from_json(body.inner("Healthcheck"), HealthConfig(), HEALTHCHECK),
         extra_hosts=tuple(host for line in body.texts("Hosts") for host in _hosts(line)),
-        dns_servers=dns.texts("Nameservers"),
-        dns_search=dns.texts("Search"),
-        dns_options=dns.texts("Options"),
-        sysctls=body.text_map("Sysctls"),
-        capability_add=body.texts("CapabilityAdd"),
-        capability_drop=body.texts("CapabilityDrop"),
-        ulimits=tuple(Ulimit(u.text("Name"), u.integer("Soft"), u.integer("Hard")) for u in body.each("Ulimits")),
-        oom_score_adj=body.integer("OomScoreAdj"),
+        ulimits=tuple(from_json(limit, Ulimit(), ULIMIT) for limit in body.each("Ulimits")),
         confinement=_confinement(privileges),
         isolation=parse_isolation(body.text("Isolation")),
         credential_spec=_credential_spec(privileges.inner("CredentialSpec")),
     )
+    return from_json(dns, from_json(body, container, CONTAINER_SPEC), DNS_CONFIG)
 
 
 def _hosts(line: str) -> list[str]:
     """Docker sends lines of /etc/hosts. A line without a name is passed on unchanged, for validation to reject."""
     address, *names = line.split() or [""]
     return [f"{name}:{address}" for name in names] or [line]
-
-
-def _health(body: RecordingObject) -> HealthConfig:
-    return HealthConfig(
-        test=body.texts("Test"),
-        interval_seconds=body.seconds("Interval"),
-        timeout_seconds=body.seconds("Timeout"),
-        retries=body.integer("Retries"),
-        start_period_seconds=body.seconds("StartPeriod"),
-        start_interval_seconds=body.seconds("StartInterval"),
-    )
 
 
 def _file(reference: RecordingObject) -> FileTarget:

@@ -3,12 +3,14 @@
 Omitted fields get Docker's defaults, and pyswarm-only fields get pyswarm's.
 """
 
-from enum import IntEnum
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.cluster.service_json import PORT_CONFIG
+from pyswarm.common.docker_api.cluster.template_json import RESTART_POLICY
+from pyswarm.common.docker_api.field_tables import from_json
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.values.standalone_ids import built_in_id
 from pyswarm.engine.docker_json.read_container import read_container
@@ -31,18 +33,12 @@ from pyswarm.proto.model.spec import (
     UpdateConfig,
     split_bound_protocol,
 )
-from pyswarm.proto.model.states import FailureAction, PublishMode
-
-E = TypeVar("E", bound=IntEnum)
+from pyswarm.proto.model.states import FailureAction, UpdateOrder, keywords
 
 _BUILT_IN: Final = {built_in_id(name): name for name in BUILT_IN}
 """Clients look up a network before they use it, and each node shows these under its own ids."""
 
-_FAILURE_ACTIONS: Final = {
-    "pause": FailureAction.PAUSE,
-    "continue": FailureAction.CONTINUE,
-    "rollback": FailureAction.ROLLBACK,
-}
+_FAILURE_ACTIONS: Final = {word: action for word, action in keywords(FailureAction).items() if word != "retry"}
 _RUNTIMES: Final = {"container": None}
 
 
@@ -62,11 +58,6 @@ def read_service(body: RecordingObject) -> ServiceSpec:
     )
 
 
-def read_enum(body: RecordingObject, name: str, default: E) -> E:
-    """Return the value of an enumeration that Docker writes as `on-failure`."""
-    return body.choice(name, {m.name.lower().replace("_", "-"): m for m in type(default) if m}, default)
-
-
 def _template(body: RecordingObject) -> TaskSpec:
     body.choice("Runtime", _RUNTIMES, None)
     for name in ("PluginSpec", "NetworkAttachmentSpec"):
@@ -82,7 +73,7 @@ def _template(body: RecordingObject) -> TaskSpec:
             replace(_resources(resources.inner("Limits")), swap_bytes=resources.integer("SwapBytes")),
             _resources(resources.inner("Reservations")),
         ),
-        restart_policy=_restart(body.inner("RestartPolicy")),
+        restart_policy=from_json(body.inner("RestartPolicy"), RestartPolicy(), RESTART_POLICY),
         placement=_placement(body.inner("Placement")),
         force_update=body.integer("ForceUpdate"),
         log_driver=LogDriver(log.text("Name"), log.text_map("Options")),
@@ -105,16 +96,6 @@ def _generic(body: RecordingObject) -> GenericResource:
         return GenericResource(named.text("Kind"), name=named.text("Value"))
     discrete = body.inner("DiscreteResourceSpec")
     return GenericResource(discrete.text("Kind"), discrete.integer("Value"))
-
-
-def _restart(body: RecordingObject) -> RestartPolicy:
-    default = RestartPolicy()
-    return RestartPolicy(
-        condition=read_enum(body, "Condition", default.condition),
-        delay_seconds=body.seconds("Delay", default.delay_seconds),
-        max_attempts=body.integer("MaxAttempts"),
-        window_seconds=body.seconds("Window"),
-    )
 
 
 def spread_descriptors(placement: RecordingObject) -> list[str]:
@@ -162,17 +143,10 @@ def _update(body: RecordingObject) -> UpdateConfig:
         failure_action=body.choice("FailureAction", _FAILURE_ACTIONS, default.failure_action),
         monitor_seconds=body.seconds("Monitor") or default.monitor_seconds,
         max_failure_ratio=body.fraction("MaxFailureRatio"),
-        order=read_enum(body, "Order", default.order),
+        order=body.choice("Order", keywords(UpdateOrder), default.order),
     )
 
 
 def _port(body: RecordingObject) -> PortConfig:
     protocol, host_ip = split_bound_protocol(body.text("Protocol").lower() or "tcp")
-    return PortConfig(
-        name=body.text("Name"),
-        protocol=protocol,
-        host_ip=host_ip,
-        target_port=body.integer("TargetPort"),
-        published_port=body.integer("PublishedPort"),
-        publish_mode=read_enum(body, "PublishMode", PublishMode.INGRESS),
-    )
+    return from_json(body, PortConfig(protocol=protocol, host_ip=host_ip), PORT_CONFIG)

@@ -8,14 +8,14 @@ from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.meta_json import Json, meta_json
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.field_tables import from_json
 from pyswarm.common.docker_api.times import nanoseconds
 from pyswarm.common.validation.specs import validate_cluster_spec
-from pyswarm.engine.docker_json.read_service import read_enum
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.model.spec import ClusterSpec, NodeSpec
-from pyswarm.proto.model.states import Availability
+from pyswarm.proto.model.states import Availability, keywords
 
 _NAME: Final = "default"
 _RAFT: Final = {
@@ -133,7 +133,7 @@ def check_recovery(body: RecordingObject) -> None:
     for name in ("SigningCACert", "SigningCAKey", "ExternalCAs", "ExternalCA"):
         if ca_config.value(name):
             raise ca_config.unsupported(name, f"Leave it out. {_CA_REMEDY}")
-    read_enum(body, "Availability", Availability.ACTIVE)
+    body.choice("Availability", keywords(Availability), None)
     validate_cluster_spec(read_recovered_cluster(body, ClusterSpec()))
 
 
@@ -206,10 +206,5 @@ def _external(body: RecordingObject) -> Mapping[str, Any]:
 
 def read_node(body: RecordingObject, stored: NodeSpec) -> NodeSpec:
     """Return a node's updated spec. Raises InvalidArgument."""
-    return replace(
-        stored,
-        name=body.text("Name"),
-        labels=body.text_map("Labels"),
-        role=read_enum(body, "Role", stored.role),
-        availability=read_enum(body, "Availability", stored.availability),
-    )
+    spec = replace(stored, name=body.text("Name"), labels=body.text_map("Labels"))
+    return from_json(body, spec, {"Role": "role", "Availability": "availability"})

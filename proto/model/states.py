@@ -5,6 +5,19 @@ any two reports about a task can be ordered without a clock (SwarmKit design/tas
 """
 
 from enum import IntEnum
+from typing import TypeVar
+
+_E = TypeVar("_E", bound=IntEnum)
+
+
+def keyword_of(value: IntEnum) -> str:
+    """Return a value as flags, stack files and Docker's JSON write it: `on-failure`."""
+    return value.name.lower().replace("_", "-")
+
+
+def keywords(enumeration: type[_E]) -> dict[str, _E]:
+    """Return an enumeration's values by keyword, without UNSET."""
+    return {keyword_of(value): value for value in enumeration if value}
 
 
 class Role(IntEnum):

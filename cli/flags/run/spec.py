@@ -12,6 +12,8 @@ from pyswarm.cli.flags.run.networks import network_fields, port_fields
 from pyswarm.cli.flags.run.options import CREATE_OPTIONS, LIMITS, Json, body_fields
 from pyswarm.cli.flags.values import parse_env, parse_labels, parse_mount
 from pyswarm.common.docker_api.container_body.create import parse_create_request
+from pyswarm.common.docker_api.field_tables import ULIMIT, to_json
+from pyswarm.common.docker_api.host_config_fields import DEVICE, DEVICE_REQUEST
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.docker_api.mount_options import refuse_cluster_mounts
 from pyswarm.common.specs.device_text import parse_devices, parse_gpus
@@ -136,25 +138,8 @@ def _restart(flags: Flags) -> Json:
 def _devices(flags: Flags) -> Json:
     devices, requests = parse_devices(flags["device"])
     return {
-        "Devices": [
-            {
-                "PathOnHost": device.source,
-                "PathInContainer": device.target or device.source,
-                "CgroupPermissions": device.permissions or "rwm",
-            }
-            for device in devices
-        ],
-        "DeviceRequests": [
-            {
-                "Driver": request.driver,
-                "Count": request.count,
-                "DeviceIDs": list(request.ids),
-                "Capabilities": [list(request.capabilities)] if request.capabilities else None,
-                "Options": dict(request.options),
-            }
-            for request in (*map(parse_gpus, flags["gpus"]), *requests)
-        ]
-        or None,
+        "Devices": [to_json(device, DEVICE) for device in devices],
+        "DeviceRequests": [to_json(item, DEVICE_REQUEST) for item in (*map(parse_gpus, flags["gpus"]), *requests)],
     }
 
 
@@ -176,7 +161,7 @@ def _confinement(flags: Flags, caller: Caller) -> Json:
     limits = {limit.name: limit for limit in map(parse_ulimit, flags["ulimit"])}
     return {
         "SecurityOpt": [_with_profile(option, caller) for option in flags["security_opt"]] or None,
-        "Ulimits": [{"Name": lim.name, "Soft": lim.soft, "Hard": lim.hard} for lim in limits.values()] or None,
+        "Ulimits": [to_json(limit, ULIMIT) for limit in limits.values()] or None,
     }
 
 

@@ -22,7 +22,14 @@ from pyswarm.proto.model.objects import JobStatus, Service
 from pyswarm.proto.model.resources import PIDS_MAX, ResourceRequirements, Resources
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import SWITCHES, Companion, ContainerSpec, Mount, UpdateConfig, container_names
-from pyswarm.proto.model.states import CompanionKind, MountType, PlacementStrategy, UpdateState, VolumePolicy
+from pyswarm.proto.model.states import (
+    CompanionKind,
+    MountType,
+    PlacementStrategy,
+    UpdateState,
+    VolumePolicy,
+    keyword_of,
+)
 
 
 def service_pretty(service: Service, *, now: float, replicas: int | None = None) -> str:
@@ -246,7 +253,7 @@ def _update_config(config: UpdateConfig) -> dict[str, str]:
         "On failure": config.failure_action.name.lower(),
         "Monitoring Period": format_duration(config.monitor_seconds),
         "Max failure ratio": f"{config.max_failure_ratio:g}",
-        "Update order": config.order.name.lower().replace("_", "-"),
+        "Update order": keyword_of(config.order),
     }
 
 

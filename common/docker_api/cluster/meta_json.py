@@ -1,10 +1,11 @@
-"""Helpers for Docker's JSON: the metadata fields that all cluster objects share, and dropping empty fields."""
+"""Helpers for Docker's JSON: the metadata and resources that cluster objects share, and dropping empty fields."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.proto.model.objects import Cluster, Config, Network, Node, Secret, Service, Task
+from pyswarm.proto.model.resources import PIDS_MAX, GenericResource, Resources
 
 if TYPE_CHECKING:
     from pyswarm.proto.model.volumes import ManagedVolume
@@ -23,3 +24,19 @@ def meta_json(stored: "Service | Node | Task | Network | Secret | Config | Clust
 
 def without_empty(fields: Mapping[str, Any]) -> Json:
     return {key: value for key, value in fields.items() if value not in (None, "", 0, False, [], {})}
+
+
+def resources_json(resources: Resources) -> Json:
+    return without_empty(
+        {
+            "NanoCPUs": resources.nano_cpus,
+            "MemoryBytes": resources.memory_bytes,
+            "Pids": resources.pids if resources.pids < PIDS_MAX else 0,
+            "GenericResources": [generic_resource_json(resource) for resource in resources.generic],
+        }
+    )
+
+
+def generic_resource_json(resource: GenericResource) -> Json:
+    kind = "NamedResourceSpec" if resource.name else "DiscreteResourceSpec"
+    return {kind: {"Kind": resource.kind, "Value": resource.name or resource.count}}

@@ -1,12 +1,9 @@
 """A node as the JSON of Docker's API."""
 
-from pyswarm.common.docker_api.cluster.meta_json import Json, meta_json, without_empty
-from pyswarm.common.docker_api.cluster.template_json import resources_json
+from pyswarm.common.docker_api.cluster.meta_json import Json, meta_json, resources_json, without_empty
 from pyswarm.common.docker_api.times import nanoseconds, rfc3339_micros
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.spec import (
-    DRAIN_TIMEOUT_SECONDS,
-)
+from pyswarm.proto.model.spec import DRAIN_TIMEOUT_SECONDS
 
 
 def node_json(node: Node) -> Json:

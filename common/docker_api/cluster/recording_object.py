@@ -1,7 +1,6 @@
 """Read a request's JSON object and record which fields were read, because Docker echoes them back."""
 
 import base64
-from collections.abc import Mapping
 from typing import TypeVar
 
 from pyswarm.common.docker_api.cluster.meta_json import Json
@@ -37,10 +36,6 @@ class RecordingObject(JsonObject):
     def fraction(self, name: str) -> float:
         return (self._get(name, float) or 0.0) if isinstance(self.value(name), float) else float(self.integer(name))
 
-    def seconds(self, name: str, default: float = 0.0) -> float:
-        """Read a duration that is given in nanoseconds."""
-        return self.integer(name) / 1e9 if name in self else default
-
     def data(self, name: str) -> bytes:
         """Decode a base64 field, in the standard or the URL-safe alphabet."""
         text = self.text(name).rstrip("=")
@@ -48,14 +43,6 @@ class RecordingObject(JsonObject):
             return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
         except ValueError as error:
             raise InvalidArgument(f"{self.path_of(name)} is not base64", remedy="Encode it.") from error
-
-    def choice(self, name: str, choices: Mapping[str, T], default: T) -> T:
-        word = self.text(name).lower()
-        if word and word not in choices:
-            raise InvalidArgument(
-                f'{self.path_of(name)} "{word}" is not supported', remedy=f"Use {', '.join(choices)}."
-            )
-        return choices.get(word, default)
 
     def unsupported(self, name: str, remedy: str) -> InvalidArgument:
         return InvalidArgument(f"{self.path_of(name)} is not supported", remedy=remedy)

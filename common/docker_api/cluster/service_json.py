@@ -1,21 +1,25 @@
 """A service as Docker's JSON: its field names, nanoseconds and RFC 3339 timestamps, and no empty fields."""
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from pyswarm.common.docker_api.cluster.meta_json import Json, meta_json, without_empty
 from pyswarm.common.docker_api.cluster.network_json import with_prefix
 from pyswarm.common.docker_api.cluster.template_json import template_json
+from pyswarm.common.docker_api.field_tables import FieldTable, to_json
 from pyswarm.common.docker_api.times import nanoseconds, rfc3339_micros
 from pyswarm.proto.model.objects import JobStatus, Network, Service
 from pyswarm.proto.model.routes import Route
-from pyswarm.proto.model.spec import (
-    MoveConfig,
-    PortConfig,
-    ServiceMode,
-    ServiceSpec,
-    UpdateConfig,
-)
-from pyswarm.proto.model.states import FailureAction, UpdateOrder, UpdateState, VolumePolicy
+from pyswarm.proto.model.spec import MoveConfig, PortConfig, ServiceMode, ServiceSpec, UpdateConfig
+from pyswarm.proto.model.states import FailureAction, UpdateOrder, UpdateState, VolumePolicy, keyword_of
+
+PORT_CONFIG: Final[FieldTable] = {
+    "Name": "name",
+    "Protocol": lambda port: port.bound_protocol,
+    "TargetPort": "target_port",
+    "PublishedPort": "published_port",
+    "PublishMode": "publish_mode",
+}
 
 
 def service_json(service: Service, networks: Mapping[str, Network], *, replicas: int | None = None) -> Json:
@@ -152,7 +156,7 @@ def _update(config: UpdateConfig) -> Json:
         **({"RetriesFailedTasks": True} if retries else {}),
         "Monitor": nanoseconds(config.monitor_seconds),
         "MaxFailureRatio": config.max_failure_ratio,
-        "Order": config.order.name.lower().replace("_", "-"),
+        "Order": keyword_of(config.order),
         "ProgressDeadline": nanoseconds(config.progress_deadline_seconds),
         **({"Canary": list(config.canary)} if config.canary else {}),
     }
@@ -179,19 +183,8 @@ def _endpoint(spec: ServiceSpec) -> Json:
 
 
 def ports_json(ports: Sequence[PortConfig]) -> list[Json]:
-    return [
-        without_empty(
-            {
-                "Name": port.name,
-                "Protocol": port.bound_protocol,
-                "TargetPort": port.target_port,
-                "PublishedPort": port.published_port,
-                "PublishMode": port.publish_mode.name.lower(),
-            }
-        )
-        for port in ports
-    ]
+    return [without_empty(to_json(port, PORT_CONFIG)) for port in ports]
 
 
 def move_order(config: MoveConfig) -> str:
-    return "" if config.order is UpdateOrder.UNSET else config.order.name.lower().replace("_", "-")
+    return "" if config.order is UpdateOrder.UNSET else keyword_of(config.order)

@@ -1,17 +1,22 @@
-"""A service's task template as the JSON of Docker's API, including pyswarm-only fields."""
+"""A service's task template as the JSON of Docker's API, including pyswarm-only fields.
+
+engine/docker_json reads requests with the same tables, and hides the fields of `CONTAINER_EXTENSIONS`.
+"""
 
 import base64
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from pyswarm.common.docker_api.cluster.meta_json import Json, without_empty
-from pyswarm.common.docker_api.times import nanoseconds
+from pyswarm.common.docker_api.cluster.meta_json import Json, resources_json, without_empty
+from pyswarm.common.docker_api.field_tables import HEALTHCHECK, ULIMIT, FieldTable, to_json
 from pyswarm.proto.model.confinement import UNCONFINED, Confinement, Tuning
-from pyswarm.proto.model.resources import PIDS_MAX, ResourceRequirements, Resources
+from pyswarm.proto.model.resources import ResourceRequirements
 from pyswarm.proto.model.spec import (
+    SWITCHES,
     Companion,
+    ConfigReference,
     ContainerSpec,
     FileTarget,
     HealthConfig,
@@ -20,24 +25,69 @@ from pyswarm.proto.model.spec import (
     TaskSpec,
     VolumeSpec,
     is_named_pipe,
-    switches_of,
 )
 from pyswarm.proto.model.states import MountType, PlacementStrategy
 
 
+def json_name(field_name: str) -> str:
+    return field_name.title().replace("_", "")
+
+
+CONTAINER_SPEC: Final[FieldTable] = {
+    "Image": "image",
+    "Labels": "labels",
+    "Command": "command",
+    "Args": "args",
+    "Hostname": "hostname",
+    "Env": "env",
+    "Dir": "dir",
+    "User": "user",
+    "TTY": "tty",
+    "OpenStdin": "open_stdin",
+    "Groups": "groups",
+    "OomScoreAdj": "oom_score_adj",
+    "Privileges": lambda container: _privileges(container),
+    "Init": "init",
+    "Isolation": lambda container: container.isolation,  # a request may also spell the default out
+    "ReadOnly": "read_only",
+    "Mounts": lambda container: [_mount(mount) for mount in container.mounts],
+    "Secrets": lambda container: [_secret(secret) for secret in container.secrets],
+    "Configs": lambda container: [_config(config) for config in container.configs],
+    "StopSignal": "stop_signal",
+    "StopGracePeriod": "stop_grace_period_seconds",
+    "CapabilityAdd": "capability_add",
+    "CapabilityDrop": "capability_drop",
+    "DNSConfig": lambda container: without_empty(to_json(container, DNS_CONFIG)),
+    "Hosts": lambda container: [" ".join(reversed(host.split(":", 1))) for host in container.extra_hosts],
+    "Sysctls": "sysctls",
+    "Ulimits": lambda container: [to_json(limit, ULIMIT) for limit in container.ulimits],
+    "Healthcheck": lambda container: _health(container.healthcheck),
+}
+CONTAINER_EXTENSIONS: Final[FieldTable] = {
+    "Readiness": lambda container: _health(container.readiness),
+    "PreStop": "pre_stop",
+    "DrainDelay": "drain_delay_seconds",
+    "Domainname": "domainname",
+    "Confinement": lambda container: _record_json(container.confinement),
+    "Tuning": lambda container: _record_json(container.tuning),
+    **{json_name(name): name for name in SWITCHES},
+}
+DNS_CONFIG: Final = {"Nameservers": "dns_servers", "Search": "dns_search", "Options": "dns_options"}
+RESTART_POLICY: Final = {
+    "Condition": "condition",
+    "Delay": "delay_seconds",
+    "MaxAttempts": "max_attempts",
+    "Window": "window_seconds",
+}
+
+
 def template_json(task: TaskSpec) -> Json:
-    restart, placement = task.restart_policy, task.placement
+    placement = task.placement
     return without_empty(
         {
             "ContainerSpec": _container(task.container_spec),
             "Resources": _requirements(task.resources, task.container_spec.tuning),
-            "RestartPolicy": {
-                "Condition": restart.condition.name.lower().replace("_", "-"),
-                "Delay": nanoseconds(restart.delay_seconds),
-                "MaxAttempts": restart.max_attempts,
-                "Window": nanoseconds(restart.window_seconds),
-                "MaxDelay": nanoseconds(restart.max_delay_seconds),
-            },
+            "RestartPolicy": to_json(task.restart_policy, RESTART_POLICY | {"MaxDelay": "max_delay_seconds"}),
             "Placement": without_empty(
                 {
                     "Constraints": list(placement.constraints),
@@ -75,6 +125,14 @@ def template_json(task: TaskSpec) -> Json:
     )
 
 
+def _container(container: ContainerSpec) -> Json:
+    return without_empty(to_json(container, CONTAINER_SPEC) | to_json(container, CONTAINER_EXTENSIONS))
+
+
+def _health(config: HealthConfig) -> Json:
+    return without_empty(to_json(config, HEALTHCHECK | {"Headers": "headers"}))
+
+
 def _companion(companion: Companion) -> Json:
     return without_empty(
         {
@@ -102,61 +160,15 @@ def _secret(secret: SecretReference) -> Json:
     return target | {"SecretID": secret.secret_id, "SecretName": secret.secret_name}
 
 
+def _config(config: ConfigReference) -> Json:
+    return {"File": _file(config.file), "ConfigID": config.config_id, "ConfigName": config.config_name}
+
+
 def _file(file: FileTarget) -> Json:
     result: Json = {"Name": file.name, "UID": file.uid, "GID": file.gid, "Mode": file.mode}
     if file.in_place:
         result |= {"Propagation": "in-place", "Signal": file.signal}
     return result
-
-
-def _container(container: ContainerSpec) -> Json:
-    return without_empty(
-        {
-            "Image": container.image,
-            "Labels": dict(container.labels),
-            "Command": list(container.command),
-            "Args": list(container.args),
-            "Hostname": container.hostname,
-            "Env": list(container.env),
-            "Dir": container.dir,
-            "User": container.user,
-            "TTY": container.tty,
-            "OpenStdin": container.open_stdin,
-            "Groups": list(container.groups),
-            "OomScoreAdj": container.oom_score_adj,
-            "Privileges": _privileges(container),
-            "Init": container.init,
-            "Isolation": container.isolation,
-            "ReadOnly": container.read_only,
-            "Mounts": [_mount(mount) for mount in container.mounts],
-            "Secrets": [_secret(secret) for secret in container.secrets],
-            "Configs": [
-                {"File": _file(c.file), "ConfigID": c.config_id, "ConfigName": c.config_name} for c in container.configs
-            ],
-            "StopSignal": container.stop_signal,
-            "StopGracePeriod": nanoseconds(container.stop_grace_period_seconds),
-            "CapabilityAdd": list(container.capability_add),
-            "CapabilityDrop": list(container.capability_drop),
-            "DNSConfig": without_empty(
-                {
-                    "Nameservers": list(container.dns_servers),
-                    "Search": list(container.dns_search),
-                    "Options": list(container.dns_options),
-                }
-            ),
-            "Hosts": [" ".join(reversed(host.split(":", 1))) for host in container.extra_hosts],
-            "Sysctls": dict(container.sysctls),
-            "Ulimits": [{"Name": u.name, "Soft": u.soft, "Hard": u.hard} for u in container.ulimits],
-            "Healthcheck": _health(container.healthcheck),
-            "Readiness": _health(container.readiness),
-            "PreStop": list(container.pre_stop),
-            "DrainDelay": nanoseconds(container.drain_delay_seconds),
-            "Domainname": container.domainname,
-            "Confinement": _record_json(container.confinement),
-            "Tuning": _record_json(container.tuning),
-            **{json_name(name): is_set for name, is_set in switches_of(container).items()},
-        }
-    )
 
 
 def _privileges(container: ContainerSpec) -> Json:
@@ -174,10 +186,6 @@ def _privileges(container: ContainerSpec) -> Json:
     return privileges
 
 
-def json_name(field_name: str) -> str:
-    return field_name.title().replace("_", "")
-
-
 def _record_json(value: Any) -> Any:
     """Convert a pyswarm-only record, with its fields named in Docker's style."""
     if isinstance(value, Struct):
@@ -186,7 +194,7 @@ def _record_json(value: Any) -> Any:
 
 
 def _mount(mount: Mount) -> Json:
-    from pyswarm.common.specs.cluster_volumes import is_existing_cluster_mount  # `node ls` imports this module
+    from pyswarm.common.specs.cluster_volumes import is_existing_cluster_mount  # most services have no mount
 
     is_cluster, is_image = is_existing_cluster_mount(mount), mount.type is MountType.IMAGE
     volume = VolumeSpec() if is_cluster or mount.volume is None else mount.volume
@@ -225,35 +233,5 @@ def _mount(mount: Mount) -> Json:
             "Writable": mount.writable,
             "SeedImage": mount.seed_image,
             **{name: without_empty(option) for name, option in options.items()},
-        }
-    )
-
-
-def _health(config: HealthConfig) -> Json:
-    return without_empty(
-        {
-            "Test": list(config.test),
-            "Interval": nanoseconds(config.interval_seconds),
-            "Timeout": nanoseconds(config.timeout_seconds),
-            "Retries": config.retries,
-            "StartPeriod": nanoseconds(config.start_period_seconds),
-            "StartInterval": nanoseconds(config.start_interval_seconds),
-            "Headers": list(config.headers),
-        }
-    )
-
-
-def resources_json(resources: Resources) -> Json:
-    return without_empty(
-        {
-            "NanoCPUs": resources.nano_cpus,
-            "MemoryBytes": resources.memory_bytes,
-            "Pids": resources.pids if resources.pids < PIDS_MAX else 0,
-            "GenericResources": [
-                {"NamedResourceSpec": {"Kind": resource.kind, "Value": resource.name}}
-                if resource.name
-                else {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
-                for resource in resources.generic
-            ],
         }
     )

@@ -8,6 +8,8 @@ from msgspec.structs import replace
 from pyswarm.common.docker_api.container_body.endpoints import endpoints_of, exposed_ports, port_bindings
 from pyswarm.common.docker_api.container_body.limits import limit_warnings, limits_of, restart_of, tuning_of
 from pyswarm.common.docker_api.container_body.mounts import mounts_of
+from pyswarm.common.docker_api.field_tables import HEALTHCHECK, ULIMIT, from_json
+from pyswarm.common.docker_api.host_config_fields import CONFINEMENT, DEVICE_REQUEST
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.security_options import SecurityOptions, parse_security_options
 from pyswarm.common.validation.host_settings import parse_host
@@ -127,9 +129,7 @@ def _container_spec(body: JsonObject, host: JsonObject, version: Version) -> Con
         dns_options=host.texts("DnsOptions"),
         extra_hosts=tuple(map(parse_host, host.texts("ExtraHosts"))),
         sysctls=host.text_map("Sysctls"),
-        ulimits=tuple(
-            Ulimit(limit.text("Name"), limit.integer("Soft"), limit.integer("Hard")) for limit in host.each("Ulimits")
-        ),
+        ulimits=tuple(from_json(limit, Ulimit(), ULIMIT) for limit in host.each("Ulimits")),
         groups=host.texts("GroupAdd"),
         oom_score_adj=host.integer("OomScoreAdj"),
         new_privileges=security.new_privileges is not False,
@@ -155,25 +155,16 @@ def _working_directory(path: str) -> str:
     return path
 
 
-def _healthcheck(check: JsonObject, shell: tuple[str, ...], version: Version) -> HealthConfig:
-    test = check.texts("Test")
-    if shell and test[:1] == ("CMD-SHELL",):
-        test = ("CMD", *shell, *test[1:])
-    seconds = {name: check.integer(name) / 1e9 for name in ("Interval", "Timeout", "StartPeriod", "StartInterval")}
-    retries = check.integer("Retries")
-    if test[:1] == ("NONE",):
+def _healthcheck(body: JsonObject, shell: tuple[str, ...], version: Version) -> HealthConfig:
+    check = from_json(body, HealthConfig(), HEALTHCHECK)
+    if check.test[:1] == ("NONE",):
         return HealthConfig(test=("NONE",))
-    for name, length in seconds.items():
-        if length and length < 0.001:
+    for name in ("Interval", "Timeout", "StartPeriod", "StartInterval"):
+        if (seconds := body.seconds(name)) and seconds < 0.001:
             raise InvalidArgument(f"{name} in Healthcheck cannot be less than 1ms", remedy="Give it in nanoseconds.")
-    return HealthConfig(
-        test=test,
-        interval_seconds=seconds["Interval"],
-        timeout_seconds=seconds["Timeout"],
-        retries=retries,
-        start_period_seconds=seconds["StartPeriod"],
-        start_interval_seconds=seconds["StartInterval"] if version >= (1, 44) else 0.0,
-    )
+    if shell and check.test[:1] == ("CMD-SHELL",):
+        check = replace(check, test=("CMD", *shell, *check.test[1:]))
+    return check if version >= (1, 44) else replace(check, start_interval_seconds=0.0)
 
 
 def _console_size(host: JsonObject) -> tuple[int, ...]:
@@ -184,18 +175,10 @@ def _console_size(host: JsonObject) -> tuple[int, ...]:
 
 
 def confinement_of(host: JsonObject, security: SecurityOptions) -> Confinement | None:
-    confinement = security.apply_to(
-        Confinement(
-            privileged=host.flag("Privileged"),
-            devices=tuple(map(_device, host.each("Devices"))),
-            device_rules=host.texts("DeviceCgroupRules"),
-            device_requests=tuple(map(_device_request, host.each("DeviceRequests"))),
-            shm_size_bytes=host.integer("ShmSize"),
-            pid_namespace=host.text("PidMode"),
-            ipc_namespace=host.text("IpcMode"),
-            uts_namespace=host.text("UTSMode"),
-            cgroup_namespace=host.text("CgroupnsMode"),
-        )
+    devices = tuple(map(_device, host.each("Devices")))
+    requests = tuple(map(_device_request, host.each("DeviceRequests")))
+    confinement = from_json(
+        host, security.apply_to(Confinement(devices=devices, device_requests=requests)), CONFINEMENT
     )
     if "MaskedPaths" in host or "ReadonlyPaths" in host:
         confinement = replace(
@@ -219,10 +202,4 @@ def _device_request(request: JsonObject) -> DeviceRequest:
     lists = [
         JsonObject({"Capabilities": item}, "HostConfig.DeviceRequests").texts("Capabilities") for item in alternatives
     ]
-    return DeviceRequest(
-        driver=request.text("Driver"),
-        count=request.integer("Count"),
-        ids=request.texts("DeviceIDs"),
-        capabilities=lists[0] if lists else (),
-        options=request.text_map("Options"),
-    )
+    return from_json(request, DeviceRequest(capabilities=lists[0] if lists else ()), DEVICE_REQUEST)

@@ -1,32 +1,15 @@
 """Parse a container's resource limits and restart policy: the fields that an update may change."""
 
-from typing import Final
-
 from msgspec.structs import replace
 
+from pyswarm.common.docker_api.field_tables import from_json
+from pyswarm.common.docker_api.host_config_fields import RATES, TUNING
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.device_text import merged_limits
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import DeviceLimits, Tuning
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, Resources
 from pyswarm.proto.model.standalone import RESTART_POLICIES, StandaloneRestartPolicy
-
-RATES: Final = {
-    "BlkioDeviceReadBps": "read_bytes",
-    "BlkioDeviceWriteBps": "written_bytes",
-    "BlkioDeviceReadIOps": "reads",
-    "BlkioDeviceWriteIOps": "writes",
-}
-TUNING_FIELDS: Final = {
-    "CpuShares": "cpu_shares",
-    "CpuQuota": "cpu_quota_us",
-    "CpuPeriod": "cpu_period_us",
-    "CpuRealtimeRuntime": "cpu_realtime_runtime_us",
-    "CpuRealtimePeriod": "cpu_realtime_period_us",
-    "MemoryReservation": "memory_reservation_bytes",
-    "BlkioWeight": "blkio_weight",
-}
-"""Maps Docker's field names to the numeric fields of `Tuning`."""
 
 
 def limits_of(host: JsonObject) -> Resources:
@@ -103,15 +86,8 @@ def tuning_of(host: JsonObject) -> Tuning:
         for item in host.each(member)
     ]
     has_swappiness = "MemorySwappiness" in host and host.integer("MemorySwappiness") != -1
-    tuning = Tuning(
-        cpuset_cpus=host.text("CpusetCpus"),
-        cpuset_mems=host.text("CpusetMems"),
-        swappiness=str(host.integer("MemorySwappiness")) if has_swappiness else "",
-        oom_kill_disable=host.flag("OomKillDisable"),
-        device_limits=merged_limits([*weights, *rates]),
-        cgroup_parent=host.text("CgroupParent"),
-    )
-    return replace(tuning, **{field: host.integer(member) for member, field in TUNING_FIELDS.items()})
+    swappiness = str(host.integer("MemorySwappiness")) if has_swappiness else ""
+    return from_json(host, Tuning(swappiness=swappiness, device_limits=merged_limits([*weights, *rates])), TUNING)
 
 
 def limit_warnings(host: JsonObject, version: tuple[int, int]) -> list[str]:

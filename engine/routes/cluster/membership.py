@@ -8,7 +8,6 @@ from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.node.addresses import machine_addresses, with_port
 from pyswarm.common.node.data_path_options import data_path_address, network_settings
 from pyswarm.common.pki.unlock_key import parse_unlock_key
-from pyswarm.engine.docker_json.read_service import read_enum
 from pyswarm.engine.docker_json.swarm_json import read_cluster, subnet_size_of
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
@@ -18,7 +17,7 @@ from pyswarm.engine.node import Node
 from pyswarm.engine.routes.cluster.addresses import parse_addresses, source_address_for
 from pyswarm.engine.routes.cluster.recovery import force_new_cluster
 from pyswarm.proto.errors import InvalidArgument, Locked, Unavailable
-from pyswarm.proto.model.states import Availability
+from pyswarm.proto.model.states import Availability, keywords
 
 routes = Routes()
 
@@ -129,7 +128,7 @@ def _ca_options(config: RecordingObject) -> dict[str, Any]:
 def _node_options(body: RecordingObject, default_address: str = "") -> dict[str, Any]:
     addresses = machine_addresses()
     return {
-        "availability": read_enum(body, "Availability", Availability.ACTIVE).name.lower(),
+        "availability": body.choice("Availability", keywords(Availability), Availability.ACTIVE).name.lower(),
         **parse_addresses(body, addresses, default_address),
         **data_path_address(body.text("DataPathAddr"), addresses),
     }

@@ -6,15 +6,13 @@ needs a quorum. As in dockerd, the new settings are written once this manager is
 
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.field_tables import from_json
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.addresses import machine_addresses, with_port
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.node_record import NodeRecord
-from pyswarm.engine.docker_json.read_service import read_enum
 from pyswarm.engine.docker_json.swarm_json import (
     check_no_rotation,
     check_recovery,
@@ -94,6 +92,6 @@ async def _apply_settings(node: Node, node_id: str, body: RecordingObject) -> No
             await control.UpdateCluster(pb.UpdateClusterRequest(spec=to_message(spec, types_pb2.ClusterSpec)))
         if body.text("Availability"):
             node_spec = from_message((await list_nodes(node, node_id)).nodes[0], objects.Node).spec
-            node_spec = replace(node_spec, availability=read_enum(body, "Availability", node_spec.availability))
+            node_spec = from_json(body, node_spec, {"Availability": "availability"})
             await control.UpdateNode(pb.UpdateNodeRequest(id=node_id, spec=to_message(node_spec, types_pb2.NodeSpec)))
     check_no_rotation(body, stored)

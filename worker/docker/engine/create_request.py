@@ -8,10 +8,13 @@ import math
 from collections.abc import Sequence
 from typing import Any, Final
 
-from pyswarm.common.docker_api.container_body.limits import RATES, TUNING_FIELDS, memory_and_swap
+from pyswarm.common.docker_api.container_body.limits import memory_and_swap
+from pyswarm.common.docker_api.field_tables import to_json
+from pyswarm.common.docker_api.host_config_fields import TUNING, confinement_json
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.log_settings import JSON_FILE, LogSettings
 from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.resources import PIDS_MAX, Resources
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -29,11 +32,9 @@ PortBinding = tuple[str, int, int]
 DEFAULT_PIDS: Final = 4096
 """The process limit of pyswarm's own runtime."""
 
-_DISCARDABLE: Final = (
-    *TUNING_FIELDS,
-    *RATES,
-    *"Memory CpusetCpus CpusetMems MemorySwappiness OomKillDisable BlkioWeightDevice".split(),  # noqa: SIM905
-)
+_DISCARDABLE: Final = """CpuShares CpuQuota CpuPeriod CpuRealtimeRuntime CpuRealtimePeriod MemoryReservation BlkioWeight
+BlkioDeviceReadBps BlkioDeviceWriteBps BlkioDeviceReadIOps BlkioDeviceWriteIOps Memory CpusetCpus CpusetMems
+MemorySwappiness OomKillDisable BlkioWeightDevice""".split()  # noqa: SIM905
 """Settings that an Engine drops, with only a warning, if its kernel lacks the cgroup controller."""
 
 
@@ -135,8 +136,8 @@ def _linux_host_config(config: pb.ContainerConfig) -> Json:
         "OomScoreAdj": config.oom_score_adj,
         "PidsLimit": -1 if limits.pids >= PIDS_MAX else limits.pids or DEFAULT_PIDS,
         "MemorySwap": memory_and_swap(limits),
-        **_confinement(config.confinement, new_privileges=config.new_privileges),
-        **_tuning(config.tuning),
+        **_confinement(from_message(config.confinement, Confinement), new_privileges=config.new_privileges),
+        **to_json(from_message(config.tuning, Tuning), TUNING),
     }
 
 
@@ -144,47 +145,17 @@ def _capability(name: str) -> str:
     return name.upper().removeprefix("CAP_")
 
 
-def _confinement(confinement: types_pb2.Confinement, *, new_privileges: bool) -> Json:
+def _confinement(confinement: Confinement, *, new_privileges: bool) -> Json:
     profiles = {"seccomp": confinement.seccomp, "apparmor": confinement.apparmor}
     paths = {"MaskedPaths": confinement.masked_paths, "ReadonlyPaths": confinement.read_only_paths}
     return {
-        "Privileged": confinement.privileged,
+        **confinement_json(confinement),
         "SecurityOpt": [
             "no-new-privileges=false" if new_privileges else "no-new-privileges",
             *(f"{kind}={profile}" for kind, profile in profiles.items() if profile),
         ],
-        "Devices": [
-            {
-                "PathOnHost": device.source,
-                "PathInContainer": device.target or device.source,
-                "CgroupPermissions": device.permissions or "rwm",
-            }
-            for device in confinement.devices
-        ],
-        "DeviceCgroupRules": list(confinement.device_rules),
-        "ShmSize": confinement.shm_size_bytes,
-        "PidMode": confinement.pid_namespace,
-        "IpcMode": confinement.ipc_namespace or "private",
-        "UTSMode": confinement.uts_namespace,
-        "CgroupnsMode": confinement.cgroup_namespace or "private",
         # Tuples, so that empty ones are sent: they mean "none", whereas absent ones mean the default paths.
-        **({name: tuple(values) for name, values in paths.items()} if confinement.own_paths else {}),
-    }
-
-
-def _tuning(tuning: types_pb2.Tuning) -> Json:
-    devices = tuning.device_limits
-    return {
-        **{name: getattr(tuning, field) for name, field in TUNING_FIELDS.items()},
-        "CpusetCpus": tuning.cpuset_cpus,
-        "CpusetMems": tuning.cpuset_mems,
-        "CgroupParent": tuning.cgroup_parent,
-        "OomKillDisable": tuning.oom_kill_disable,
-        "BlkioWeightDevice": [{"Path": dev.path, "Weight": dev.weight} for dev in devices if dev.weight],
-        **{
-            name: [{"Path": dev.path, "Rate": getattr(dev, field)} for dev in devices if getattr(dev, field)]
-            for name, field in RATES.items()
-        },
+        **(paths if confinement.own_paths else {}),
     }
 
 
