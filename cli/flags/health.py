@@ -1,75 +1,81 @@
 """Service options for health checks, readiness checks and graceful stop, and how they change a spec."""
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterable
+from functools import partial
 
-import click
 from msgspec.structs import replace
 
-from pyswarm.cli.command_classes import Decorator
+from pyswarm.cli.flags.option_table import Flags, Option, given_fields, with_flags
+from pyswarm.cli.flags.shell_words import words_of
 from pyswarm.cli.flags.types import COUNT, DURATION
-from pyswarm.cli.flags.words import words_of
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, without_unused_headers
 
 
-def _timing_options(prefix: str, noun: str) -> tuple[Decorator, ...]:
+def _timing_options(prefix: str, noun: str) -> tuple[Option, ...]:
     return (
-        click.option(f"--{prefix}-interval", type=DURATION, help=f"Time between {noun}s (default 30s)"),
-        click.option(
-            f"--{prefix}-timeout", type=DURATION, help=f"Maximum time to allow one {noun} to run (default 30s)"
+        Option(f"--{prefix}-interval", DURATION, f"Time between {noun}s (default 30s)", "interval_seconds"),
+        Option(
+            f"--{prefix}-timeout", DURATION, f"Maximum time to allow one {noun} to run (default 30s)", "timeout_seconds"
         ),
-        click.option(
-            f"--{prefix}-retries", type=COUNT, help="Consecutive failures needed to fail the check (default 3)"
-        ),
+        Option(f"--{prefix}-retries", COUNT, "Consecutive failures needed to fail the check (default 3)", "retries"),
     )
 
 
-HEALTH_OPTIONS: tuple[Decorator, ...] = (
-    click.option("--health-cmd", help="Command to run to check health"),
-    click.option("--health-http", metavar="PORT/PATH", help="HTTP endpoint to request to check health"),
-    click.option("--health-tcp", metavar="PORT", help="TCP port that must be open for the health check to pass"),
+_HEALTH = (
+    Option("--health-cmd", "TEXT", "Command to run to check health"),
+    Option("--health-http", "PORT/PATH", "HTTP endpoint to request to check health"),
+    Option("--health-tcp", "PORT", "TCP port that must be open for the health check to pass"),
     *_timing_options("health", "health check"),
-    click.option(
-        "--health-start-period", type=DURATION, help="Start period in which failures do not count (default 0s)"
+    Option(
+        "--health-start-period",
+        DURATION,
+        "Start period in which failures do not count (default 0s)",
+        "start_period_seconds",
     ),
-    click.option(
-        "--health-start-interval", type=DURATION, help="Time between checks during the start period (default 5s)"
+    Option(
+        "--health-start-interval",
+        DURATION,
+        "Time between checks during the start period (default 5s)",
+        "start_interval_seconds",
     ),
-    click.option("--no-healthcheck", is_flag=True, help="Disable any container-specified HEALTHCHECK"),
-    click.option("--ready-cmd", help="Command to run to check readiness for connections"),
-    click.option("--ready-http", metavar="PORT/PATH", help="HTTP endpoint to request to check readiness"),
-    click.option("--ready-tcp", metavar="PORT", help="TCP port that must be open for the readiness check to pass"),
+    Option("--no-healthcheck", "", "Disable any container-specified HEALTHCHECK"),
+)
+_READY = (
+    Option("--ready-cmd", "TEXT", "Command to run to check readiness for connections"),
+    Option("--ready-http", "PORT/PATH", "HTTP endpoint to request to check readiness"),
+    Option("--ready-tcp", "PORT", "TCP port that must be open for the readiness check to pass"),
     *_timing_options("ready", "readiness check"),
-    click.option("--pre-stop-cmd", help="Command to execute in the container before it is stopped"),
-    click.option(
-        "--drain-delay", type=DURATION, help="Time from the last new connection to the stop signal (default 0s)"
+)
+_STOP = (
+    Option(
+        "--pre-stop-cmd",
+        "TEXT",
+        "Command to execute in the container before it is stopped",
+        "pre_stop",
+        partial(words_of, "--pre-stop-cmd"),
+    ),
+    Option(
+        "--drain-delay",
+        DURATION,
+        "Time from the last new connection to the stop signal (default 0s)",
+        "drain_delay_seconds",
     ),
 )
+HEALTH_OPTIONS = (*_HEALTH, *_READY, *_STOP)
 
 
-def with_health(container: ContainerSpec, flags: Mapping[str, Any]) -> ContainerSpec:
+def with_health(container: ContainerSpec, flags: Flags) -> ContainerSpec:
     """Apply the health flags to a container spec. Raises InvalidArgument."""
-    hook, delay = flags.get("pre_stop_cmd"), flags.get("drain_delay")
-    return replace(
-        container,
-        healthcheck=_updated_check(container.healthcheck, flags, "health"),
-        readiness=_updated_check(container.readiness, flags, "ready"),
-        pre_stop=container.pre_stop if hook is None else words_of("--pre-stop-cmd", hook),
-        drain_delay_seconds=container.drain_delay_seconds if delay is None else delay,
-    )
+    healthcheck = _updated_check(container.healthcheck, flags, "health", _HEALTH)
+    readiness = _updated_check(container.readiness, flags, "ready", _READY)
+    return with_flags(replace(container, healthcheck=healthcheck, readiness=readiness), _STOP, flags)
 
 
-def _updated_check(config: HealthConfig, flags: Mapping[str, Any], prefix: str) -> HealthConfig:
-    values = {
-        "test": _test(flags, prefix),
-        "interval_seconds": flags.get(f"{prefix}_interval"),
-        "timeout_seconds": flags.get(f"{prefix}_timeout"),
-        "retries": flags.get(f"{prefix}_retries"),
-        "start_period_seconds": flags.get(f"{prefix}_start_period"),
-        "start_interval_seconds": flags.get(f"{prefix}_start_interval"),
-    }
-    changes = {name: value for name, value in values.items() if value is not None}
+def _updated_check(config: HealthConfig, flags: Flags, prefix: str, options: Iterable[Option]) -> HealthConfig:
+    changes = given_fields(options, flags)
+    if (test := _test(flags, prefix)) is not None:
+        changes["test"] = test
     if prefix == "health" and flags.get("no_healthcheck"):
         if changes:
             raise InvalidArgument("--no-healthcheck conflicts with --health-* options", remedy="Remove one of them.")
@@ -82,7 +88,7 @@ def _updated_check(config: HealthConfig, flags: Mapping[str, Any], prefix: str) 
     return without_unused_headers(replace(config, **changes))
 
 
-def _test(flags: Mapping[str, Any], prefix: str) -> tuple[str, ...] | None:
+def _test(flags: Flags, prefix: str) -> tuple[str, ...] | None:
     """Return the test that the flags specify; () for an empty command, which removes the check."""
     kinds = {"cmd": "CMD-SHELL", "http": "HTTP", "tcp": "TCP"}
     texts = ((kind, flags.get(f"{prefix}_{flag}")) for flag, kind in kinds.items())

@@ -1,13 +1,12 @@
 """Service options for DNS, extra hosts, supplementary groups, sysctls and ulimits."""
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
-from pyswarm.cli.command_classes import Decorator
-from pyswarm.cli.flags.merge import merged
-from pyswarm.cli.flags.types import repeatable_option
+from pyswarm.cli.flags.merge import added_by, merged
+from pyswarm.cli.flags.option_table import Flags, Option
 from pyswarm.common.validation.host_settings import parse_host, parse_sysctls, parse_ulimit
 from pyswarm.proto.model.spec import ContainerSpec
 
@@ -22,20 +21,18 @@ _OPTIONS = (
 )
 
 
-CREATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = tuple(
-    repeatable_option(name, form, f"Set a {noun}") for name, form, noun, _ in _OPTIONS
+CREATE_HOST_CONFIG_OPTIONS = tuple(
+    Option(f"--{name}", f"{form}...", f"Set a {noun}") for name, form, noun, _ in _OPTIONS
 )
-UPDATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = (
-    *(repeatable_option(f"{name}-add", form, f"Add or update a {noun}") for name, form, noun, _ in _OPTIONS),
-    *(repeatable_option(f"{name}-rm", key, f"Remove a {noun}") for name, _, noun, key in _OPTIONS),
+UPDATE_HOST_CONFIG_OPTIONS = (
+    *(Option(f"--{name}-add", f"{form}...", f"Add or update a {noun}") for name, form, noun, _ in _OPTIONS),
+    *(Option(f"--{name}-rm", f"{key}...", f"Remove a {noun}") for name, _, noun, key in _OPTIONS),
 )
 
 
-def with_host_config(container: ContainerSpec, flags: Mapping[str, Any]) -> ContainerSpec:
+def with_host_config(container: ContainerSpec, flags: Flags) -> ContainerSpec:
     """Apply the flags of create (`dns`) or update (`dns_add`, `dns_rm`) to a container spec."""
-
-    def added(flag: str) -> Sequence[str]:
-        return (*flags.get(flag, ()), *flags.get(f"{flag}_add", ()))
+    added = partial(added_by, flags)
 
     def removed(flag: str) -> Sequence[str]:
         return tuple(flags.get(f"{flag}_rm", ()))

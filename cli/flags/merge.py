@@ -1,6 +1,6 @@
 """Apply `-add` and `-rm` flags to a list in a spec (pure)."""
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -42,3 +42,8 @@ def version_of(name: str) -> str:
     """Return `key` for `key.2`, or "" if the name has no version suffix."""
     base, _, number = name.rpartition(".")
     return base if number.isascii() and number.isdecimal() else ""
+
+
+def added_by(flags: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:
+    """Return the values of a list's flag, which is `--NAME` in create and `--NAME-add` in update."""
+    return (*flags.get(name, ()), *flags.get(f"{name}_add", ()))

@@ -6,17 +6,15 @@ Validation is in common/validation/network.py.
 import csv
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_network
-from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.cli.flags.merge import merged
+from pyswarm.cli.flags.merge import added_by, merged
+from pyswarm.cli.flags.option_table import Flags
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.common.values.subnets import AnySubnet, parse_address, parse_subnet
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import BRIDGE, OVERLAY, NetworkReference, NetworkSpec, Subnet
-
-Flags = Mapping[str, Any]
 
 _SHORT_ID = 12
 _LONG_FORM = "Use NAME, or name=NAME,alias=ALIAS,driver-opt=KEY=VALUE."
@@ -167,7 +165,7 @@ def with_networks(networks: Sequence[NetworkReference], flags: Flags) -> tuple[N
     """
     existing = {use.network_name: use for use in networks}
     added: dict[str, NetworkReference] = {}
-    for use in map(parse_network, (*flags.get("network", ()), *flags.get("network_add", ()))):
+    for use in map(parse_network, added_by(flags, "network")):
         name = resolve_network_name(networks, use.network_name)
         if name in added:
             raise InvalidArgument(

@@ -3,15 +3,13 @@
 They have the same names as in `docker run`. The scheduler and the agent check whether a node allows them.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
 
-import click
 from msgspec.structs import replace
 
-from pyswarm.cli.command_classes import Decorator
-from pyswarm.cli.flags.merge import merged
-from pyswarm.cli.flags.types import BYTES, COUNT, Parsed, repeatable_option
+from pyswarm.cli.flags.merge import added_by, merged
+from pyswarm.cli.flags.option_table import Flags, Option, with_flags
+from pyswarm.cli.flags.types import BYTES, COUNT, Parsed
 from pyswarm.common.rules.windows import parse_isolation
 from pyswarm.common.specs.device_text import merged_limits, parse_devices, parse_gpus
 from pyswarm.common.specs.gpu_reservations import requested_gpu_count, with_gpus_reserved
@@ -22,37 +20,50 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import CDI, Confinement, DeviceLimits, DeviceRequest, Tuning
 from pyswarm.proto.model.spec import TaskSpec
 
-Flags = Mapping[str, Any]
-
 _NAMESPACE_MODE = Parsed("mode", lambda text: "" if text == "private" else text)
-_CONFINEMENT: dict[str, tuple[str, Any, str]] = {
-    "shm-size": ("shm_size_bytes", BYTES, "Size of /dev/shm (default 64MiB)"),
-    "pid": ("pid_namespace", _NAMESPACE_MODE, "PID namespace; host shares the node's (default private)"),
-    "ipc": (
-        "ipc_namespace",
+_PRIVILEGED = Option("--privileged/--no-privileged", "", "Give extended privileges to the containers", "privileged")
+_CONFINEMENT = (
+    Option("--shm-size", BYTES, "Size of /dev/shm (default 64MiB)", "shm_size_bytes"),
+    Option("--pid", _NAMESPACE_MODE, "PID namespace; host shares the node's (default private)", "pid_namespace"),
+    Option(
+        "--ipc",
         _NAMESPACE_MODE,
         "IPC mode; host shares the node's namespace and /dev/shm, none has no /dev/shm (default private)",
+        "ipc_namespace",
     ),
-    "uts": ("uts_namespace", _NAMESPACE_MODE, "UTS namespace; host shares the node's hostname (default private)"),
-    "cgroupns": ("cgroup_namespace", _NAMESPACE_MODE, "Cgroup namespace; host shares the node's (default private)"),
-}
-_TUNING: dict[str, tuple[str, Any, str]] = {
-    "cpu-shares": ("cpu_shares", COUNT, "CPU shares (relative weight; default 1024)"),
-    "cpu-quota": ("cpu_quota_us", COUNT, "Limit the CPU CFS quota, in microseconds per period (0: no limit)"),
-    "cpu-period": ("cpu_period_us", COUNT, "CPU CFS period in microseconds (default 100000)"),
-    "cpu-rt-runtime": ("cpu_realtime_runtime_us", COUNT, "Limit the CPU real-time runtime, in microseconds per period"),
-    "cpu-rt-period": ("cpu_realtime_period_us", COUNT, "CPU real-time period in microseconds"),
-    "cpuset-cpus": ("cpuset_cpus", str, "CPUs in which to allow execution (0-3,7)"),
-    "cpuset-mems": ("cpuset_mems", str, "Memory nodes in which to allow execution (0-1)"),
-    "memory-reservation": ("memory_reservation_bytes", BYTES, "Memory soft limit"),
-    "memory-swappiness": (
-        "swappiness",
+    Option(
+        "--uts", _NAMESPACE_MODE, "UTS namespace; host shares the node's hostname (default private)", "uts_namespace"
+    ),
+    Option(
+        "--cgroupns", _NAMESPACE_MODE, "Cgroup namespace; host shares the node's (default private)", "cgroup_namespace"
+    ),
+)
+_TUNING = (
+    Option("--cpu-shares", COUNT, "CPU shares (relative weight; default 1024)", "cpu_shares"),
+    Option("--cpu-quota", COUNT, "Limit the CPU CFS quota, in microseconds per period (0: no limit)", "cpu_quota_us"),
+    Option("--cpu-period", COUNT, "CPU CFS period in microseconds (default 100000)", "cpu_period_us"),
+    Option(
+        "--cpu-rt-runtime",
+        COUNT,
+        "Limit the CPU real-time runtime, in microseconds per period",
+        "cpu_realtime_runtime_us",
+    ),
+    Option("--cpu-rt-period", COUNT, "CPU real-time period in microseconds", "cpu_realtime_period_us"),
+    Option("--cpuset-cpus", "TEXT", "CPUs in which to allow execution (0-3,7)", "cpuset_cpus"),
+    Option("--cpuset-mems", "TEXT", "Memory nodes in which to allow execution (0-1)", "cpuset_mems"),
+    Option("--memory-reservation", BYTES, "Memory soft limit", "memory_reservation_bytes"),
+    Option(
+        "--memory-swappiness",
         Parsed("number", lambda t: "" if t == "-1" else t),
         "Tune memory swappiness (0 to 100; cgroup v1 only)",
+        "swappiness",
     ),
-    "blkio-weight": ("blkio_weight", COUNT, "Block IO relative weight, between 10 and 1000"),
-    "cgroup-parent": ("cgroup_parent", str, "Parent cgroup for the containers"),
-}
+    Option("--blkio-weight", COUNT, "Block IO relative weight, between 10 and 1000", "blkio_weight"),
+    Option("--cgroup-parent", "TEXT", "Parent cgroup for the containers", "cgroup_parent"),
+    Option(
+        "--oom-kill-disable/--no-oom-kill-disable", "", "Disable the OOM killer (cgroup v1 only)", "oom_kill_disable"
+    ),
+)
 _RATES = {
     "blkio-weight-device": ("weight", "Block IO relative weight for one device"),
     "device-read-bps": ("read_bytes", "Limit read rate from a device, in bytes per second"),
@@ -66,26 +77,22 @@ _LISTS = (
 )
 
 
-SHARED_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
-    click.option("--privileged/--no-privileged", default=None, help="Give extended privileges to the containers"),
-    click.option(
+SHARED_PRIVILEGE_OPTIONS = (
+    _PRIVILEGED,
+    Option(
         "--gpus",
-        metavar="NUMBER|all|device=ID",
-        help="GPU devices to add to each task; a number reserves that many GPUs exclusively",
+        "NUMBER|all|device=ID",
+        "GPU devices to add to each task; a number reserves that many GPUs exclusively",
     ),
-    click.option("--domainname", help="Container domain name"),
-    *(click.option(f"--{name}", type=kind, help=text) for name, (_, kind, text) in (_CONFINEMENT | _TUNING).items()),
-    click.option(
-        "--oom-kill-disable/--no-oom-kill-disable", default=None, help="Disable the OOM killer (cgroup v1 only)"
-    ),
-    *(repeatable_option(name, "PATH:NUMBER", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
+    Option("--domainname", "TEXT", "Container domain name"),
+    *_CONFINEMENT,
+    *_TUNING,
+    *(Option(f"--{name}", "PATH:NUMBER...", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
 )
-CREATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = tuple(
-    repeatable_option(name, form, f"Add a {noun}") for name, form, noun, _ in _LISTS
-)
-UPDATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
-    *(repeatable_option(f"{name}-add", form, f"Add or update a {noun}") for name, form, noun, _ in _LISTS),
-    *(repeatable_option(f"{name}-rm", key, f"Remove a {noun}") for name, _, noun, key in _LISTS),
+CREATE_PRIVILEGE_OPTIONS = tuple(Option(f"--{name}", f"{form}...", f"Add a {noun}") for name, form, noun, _ in _LISTS)
+UPDATE_PRIVILEGE_OPTIONS = (
+    *(Option(f"--{name}-add", f"{form}...", f"Add or update a {noun}") for name, form, noun, _ in _LISTS),
+    *(Option(f"--{name}-rm", f"{key}...", f"Remove a {noun}") for name, _, noun, key in _LISTS),
 )
 
 
@@ -106,8 +113,8 @@ def with_privileges(task: TaskSpec, flags: Flags) -> TaskSpec:
             f"--security-opt label={options.labels[0]} is not supported", remedy="Containers have no SELinux labels."
         )
     confinement = options.apply_to(_with_devices(container.confinement or Confinement(), flags))
-    confinement = replace(confinement, **_changed_fields(flags, _CONFINEMENT, "privileged"))
-    tuning = replace(container.tuning or Tuning(), **_changed_fields(flags, _TUNING, "oom_kill_disable"))
+    confinement = with_flags(confinement, (_PRIVILEGED, *_CONFINEMENT), flags)
+    tuning = with_flags(container.tuning or Tuning(), _TUNING, flags)
     container = replace(
         with_confinement_and_tuning(container, confinement, _with_rates(tuning, flags)),
         new_privileges=container.new_privileges if options.new_privileges is None else options.new_privileges,
@@ -138,16 +145,8 @@ def _credential_spec(text: str | None, current: str) -> str:
     return f"{kind}:{name}"
 
 
-def _changed_fields(flags: Flags, table: Mapping[str, tuple[str, Any, str]], switch: str) -> dict[str, Any]:
-    fields = {switch: switch} | {name.replace("-", "_"): field for name, (field, _, _) in table.items()}
-    return {field: flags[flag] for flag, field in fields.items() if flags.get(flag) is not None}
-
-
 def _with_devices(old: Confinement, flags: Flags) -> Confinement:
-    def added(flag: str) -> Sequence[str]:
-        return (*flags.get(flag, ()), *flags.get(f"{flag}_add", ()))
-
-    devices, requests = parse_devices(added("device"))
+    devices, requests = parse_devices(added_by(flags, "device"))
     removed = set(flags.get("device_rm", ()))
     remaining = [device for device in old.devices if removed.isdisjoint((device.source, device.target))]
     cdi = [request for request in old.device_requests if request.driver == CDI]
@@ -159,7 +158,7 @@ def _with_devices(old: Confinement, flags: Flags) -> Confinement:
     if flags.get("gpus") is not None:
         gpus = [request for request in (parse_gpus(flags["gpus"]),) if request.count or request.ids]
     is_unchanged = not (requests or removed) and flags.get("gpus") is None
-    rules = added("device_cgroup_rule")
+    rules = added_by(flags, "device_cgroup_rule")
     return replace(
         old,
         devices=merged(remaining, devices, (), lambda device: device.target or device.source),

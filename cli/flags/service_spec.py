@@ -1,36 +1,26 @@
-"""Build a ServiceSpec from the flags of `service create`, or apply those of `service update` to one (pure).
-
-`flags` maps an option's name (`limit_memory`) to its value; the value is None or () if the option was not given.
-"""
+"""Build a ServiceSpec from the flags of `service create`, or apply those of `service update` to one (pure)."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, TypeVar
 
-from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli.flags import service_options
 from pyswarm.cli.flags.health import with_health
 from pyswarm.cli.flags.host_config import with_host_config
 from pyswarm.cli.flags.merge import merged, merged_versions
 from pyswarm.cli.flags.networks import with_networks
+from pyswarm.cli.flags.option_table import Flags, given_fields, with_flags
 from pyswarm.cli.flags.privileges import with_privileges
 from pyswarm.cli.flags.publish import with_published
 from pyswarm.cli.flags.removal import resolve_removals
+from pyswarm.cli.flags.shell_words import words_of
 from pyswarm.cli.flags.update_order import default_update_order, with_default_order
-from pyswarm.cli.flags.values import (
-    parse_config,
-    parse_env,
-    parse_labels,
-    parse_mount,
-    parse_preference,
-    parse_secret,
-)
-from pyswarm.cli.flags.words import words_of
+from pyswarm.cli.flags.values import parse_config, parse_env, parse_labels, parse_mount, parse_preference, parse_secret
 from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.generic_resources import parse_reservation
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.resources import PIDS_MAX, ResourceRequirements, Resources
+from pyswarm.proto.model.resources import ResourceRequirements, Resources
 from pyswarm.proto.model.spec import (
     ContainerSpec,
     CronSchedule,
@@ -45,12 +35,8 @@ from pyswarm.proto.model.spec import (
     ServiceMode,
     ServiceSpec,
     TaskSpec,
-    UpdateConfig,
 )
 from pyswarm.proto.model.states import UpdateOrder
-
-Flags = Mapping[str, Any]
-S = TypeVar("S", bound=Struct)
 
 
 def new_spec(
@@ -201,27 +187,20 @@ def _with_autoscale(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
 
 def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | None:
     """Apply the cron flags to the schedule; an empty `--cron` removes it."""
-    settings = {
-        "time_zone": flags.get("cron_time_zone"),
-        "concurrency": flags.get("cron_concurrency"),
-        "missed_run_window_seconds": flags.get("cron_missed_run_window"),
-        "keep_completed": flags.get("cron_keep_completed"),
-        "keep_failed": flags.get("cron_keep_failed"),
-        "suspended": flags.get("cron_suspend"),
-    }
     if flags.get("cron") == "":
         return None
     if schedule is None and flags.get("cron") is None:
-        if any(value is not None for value in settings.values()):
+        if given_fields(service_options.SCHEDULE, flags):
             raise InvalidArgument(
                 "the --cron-* flags require a schedule", remedy='Set one, for example --cron "30 3 * * *".'
             )
         return None
-    return _with_overrides(schedule or CronSchedule(), expression=flags.get("cron"), **settings)
+    return with_flags(schedule or CronSchedule(), service_options.SCHEDULE, flags)
 
 
 def _job_size(job: ReplicatedJob, flags: Flags) -> ReplicatedJob:
-    return _with_overrides(job, max_concurrent=flags.get("max_concurrent"), total_completions=flags.get("replicas"))
+    sizes = {"max_concurrent": flags.get("max_concurrent"), "total_completions": flags.get("replicas")}
+    return replace(job, **{name: size for name, size in sizes.items() if size is not None})
 
 
 def scaled(spec: ServiceSpec, replicas: int) -> ServiceSpec:
@@ -247,99 +226,36 @@ def _with_shared_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     elif flags.get("replicas") is not None:
         spec = scaled(spec, flags["replicas"])
     template = with_privileges(spec.task_template, flags)
-    entrypoint = flags.get("entrypoint")
-    container = _with_overrides(
-        template.container_spec,
-        command=None if entrypoint is None else words_of("--entrypoint", entrypoint),
-        dir=flags.get("workdir"),
-        user=flags.get("user"),
-        hostname=flags.get("hostname"),
-        tty=flags.get("tty"),
-        init=flags.get("init"),
-        read_only=flags.get("read_only"),
-        stop_signal=flags.get("stop_signal"),
-        oom_score_adj=flags.get("oom_score_adj"),
-        stop_grace_period_seconds=flags.get("stop_grace_period"),
-    )
-    resources = ResourceRequirements(
-        limits=_with_overrides(
-            template.resources.limits,
-            nano_cpus=flags.get("limit_cpu"),
-            memory_bytes=flags.get("limit_memory"),
-            pids=PIDS_MAX if flags.get("limit_pids") == 0 else flags.get("limit_pids"),
-            swap_bytes=flags.get("memory_swap"),
+    container = with_flags(template.container_spec, service_options.CONTAINER, flags)
+    template = replace(
+        template,
+        container_spec=with_host_config(with_health(container, flags), flags),
+        resources=ResourceRequirements(
+            limits=with_flags(template.resources.limits, service_options.LIMITS, flags),
+            reservations=with_flags(template.resources.reservations, service_options.RESERVATIONS, flags),
         ),
-        reservations=_with_overrides(
-            template.resources.reservations,
-            nano_cpus=flags.get("reserve_cpu"),
-            memory_bytes=flags.get("reserve_memory"),
-            pids=flags.get("reserve_pids"),
-        ),
-    )
-    restart = _with_overrides(
-        template.restart_policy,
-        condition=flags.get("restart_condition"),
-        delay_seconds=flags.get("restart_delay"),
-        max_attempts=flags.get("restart_max_attempts"),
-        window_seconds=flags.get("restart_window"),
-        max_delay_seconds=flags.get("restart_max_delay"),
+        log_driver=_with_log_driver(template.log_driver, flags),
+        networks=with_networks(template.networks, flags),
+        restart_policy=with_flags(template.restart_policy, service_options.RESTART_POLICY, flags),
+        placement=with_flags(template.placement, service_options.PLACEMENT, flags),
     )
     return replace(
-        spec,
-        task_template=replace(
-            template,
-            container_spec=with_host_config(with_health(container, flags), flags),
-            resources=resources,
-            log_driver=_with_log_driver(template.log_driver, flags),
-            networks=with_networks(template.networks, flags),
-            restart_policy=restart,
-            placement=_with_overrides(
-                template.placement,
-                max_replicas=flags.get("replicas_max_per_node"),
-                strategy=flags.get("strategy"),
-                priority=flags.get("priority"),
-            ),
-        ),
-        update_config=_update_config(spec.update_config, flags, "update"),
-        rollback_config=_update_config(spec.rollback_config, flags, "rollback"),
-        endpoint_spec=_with_overrides(spec.endpoint_spec, mode=flags.get("endpoint_mode")),
+        with_flags(spec, service_options.SERVICE, flags),
+        task_template=template,
+        update_config=with_flags(spec.update_config, service_options.UPDATE_CONFIG, flags),
+        rollback_config=with_flags(spec.rollback_config, service_options.ROLLBACK_CONFIG, flags),
+        endpoint_spec=replace(spec.endpoint_spec, mode=flags.get("endpoint_mode") or spec.endpoint_spec.mode),
         schedule=_schedule(spec.schedule, flags),
-        move_config=_with_overrides(
-            spec.move_config,
-            parallelism=flags.get("move_parallelism"),
-            order=flags.get("move_order"),
-            rebalances=flags.get("rebalance"),
-        ),
-        volume_policy=spec.volume_policy if flags.get("volume_policy") is None else flags["volume_policy"],
-        stable_slots=spec.stable_slots if flags.get("stable_slots") is None else flags["stable_slots"],
-        time_limit_seconds=spec.time_limit_seconds if flags.get("time_limit") is None else flags["time_limit"],
+        move_config=with_flags(spec.move_config, service_options.MOVE_CONFIG, flags),
     )
 
 
-def _with_log_driver(current: LogDriver, flags: Mapping[str, Any]) -> LogDriver:
+def _with_log_driver(current: LogDriver, flags: Flags) -> LogDriver:
     """Return the log driver and options in the flags. Options without a driver apply to the current one."""
     name, options = flags.get("log_driver"), flags.get("log_opt", ())
     if name is None and not options:
         return current
     return LogDriver(name=current.name if name is None else name, options=parse_labels(options))
-
-
-def _update_config(config: UpdateConfig, flags: Flags, prefix: str) -> UpdateConfig:
-    return _with_overrides(
-        config,
-        parallelism=flags.get(f"{prefix}_parallelism"),
-        delay_seconds=flags.get(f"{prefix}_delay"),
-        failure_action=flags.get(f"{prefix}_failure_action"),
-        monitor_seconds=flags.get(f"{prefix}_monitor"),
-        max_failure_ratio=flags.get(f"{prefix}_max_failure_ratio"),
-        order=flags.get(f"{prefix}_order"),
-        progress_deadline_seconds=flags.get(f"{prefix}_progress_deadline"),
-        canary=flags.get(f"{prefix}_canary"),
-    )
-
-
-def _with_overrides(record: S, **values: Any) -> S:
-    return replace(record, **{name: value for name, value in values.items() if value is not None})
 
 
 def _changed_labels(labels: Mapping[str, str], flags: Flags, prefix: str) -> dict[str, str]:

@@ -6,6 +6,8 @@ The result equals that of `shlex.split`, which appends one character at a time a
 import re
 from typing import Final
 
+from pyswarm.proto.errors import InvalidArgument
+
 _TOKENS: Final = re.compile(
     r"""([ \t\r\n]+)          # between words
     | ([^ \t\r\n\\'"]+)       # plain
@@ -38,3 +40,11 @@ def split_words(text: str) -> tuple[str, ...]:
     if word:
         words.append("".join(word))
     return tuple(words)
+
+
+def words_of(flag: str, text: str) -> tuple[str, ...]:
+    """Return the words of `text`. Raises InvalidArgument naming the flag."""
+    try:
+        return split_words(text)
+    except ValueError as error:
+        raise InvalidArgument(f"{flag} {text!r}: {error}", remedy="Add the closing quote.") from error

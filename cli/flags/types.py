@@ -5,7 +5,6 @@ from typing import Any, Generic, TypeVar
 
 import click
 
-from pyswarm.cli.command_classes import Decorator
 from pyswarm.common.specs.canary import parse_canary
 from pyswarm.common.values.units import parse_bytes, parse_duration, parse_nano_cpus
 from pyswarm.proto.errors import InvalidArgument
@@ -19,6 +18,7 @@ from pyswarm.proto.model.states import (
     StableSlots,
     UpdateOrder,
     VolumePolicy,
+    keywords,
 )
 
 T = TypeVar("T")
@@ -86,38 +86,17 @@ SWAP = Parsed("bytes", lambda text: -1 if text == "-1" else parse_bytes(text))
 RATIO = Parsed("ratio", _ratio)
 CPUS = Parsed("decimal", parse_nano_cpus)
 COUNT = Parsed("count", _count)
-INT = OOM_SCORE = PRIORITY = Parsed("number", _whole_number)
-PLACEMENT_STRATEGY = OneOf("strategy", {"spread": PlacementStrategy.SPREAD, "binpack": PlacementStrategy.BINPACK})
-VOLUME_POLICY = OneOf("policy", {"wait": VolumePolicy.WAIT, "empty": VolumePolicy.EMPTY})
-STABLE_SLOTS = OneOf(
-    "mode", {"ordered": StableSlots.ORDERED, "parallel": StableSlots.PARALLEL, "none": StableSlots.UNSET}
-)
-AVAILABILITY = OneOf(
-    "availability", {"active": Availability.ACTIVE, "pause": Availability.PAUSE, "drain": Availability.DRAIN}
-)
-ROLE = OneOf("role", {"worker": Role.WORKER, "manager": Role.MANAGER})
-RESTART_CONDITION = OneOf(
-    "condition",
-    {"none": RestartCondition.NONE, "on-failure": RestartCondition.ON_FAILURE, "any": RestartCondition.ANY},
-)
-CONCURRENCY = OneOf(
-    "policy", {"forbid": Concurrency.FORBID, "allow": Concurrency.ALLOW, "replace": Concurrency.REPLACE}
-)
+INT = Parsed("number", _whole_number)
+PLACEMENT_STRATEGY = OneOf("strategy", keywords(PlacementStrategy))
+VOLUME_POLICY = OneOf("policy", keywords(VolumePolicy))
+STABLE_SLOTS = OneOf("mode", keywords(StableSlots) | {"none": StableSlots.UNSET})
+AVAILABILITY = OneOf("availability", keywords(Availability))
+ROLE = OneOf("role", keywords(Role))
+RESTART_CONDITION = OneOf("condition", keywords(RestartCondition))
+CONCURRENCY = OneOf("policy", keywords(Concurrency))
 REBALANCE = OneOf("mode", {"auto": True, "manual": False})
-UPDATE_ORDER = OneOf("order", {"stop-first": UpdateOrder.STOP_FIRST, "start-first": UpdateOrder.START_FIRST})
+UPDATE_ORDER = OneOf("order", keywords(UpdateOrder))
 ROLLBACK_FAILURE_ACTION = OneOf(
     "action", {"pause": FailureAction.PAUSE, "continue": FailureAction.CONTINUE, "retry": FailureAction.RETRY}
 )
-UPDATE_FAILURE_ACTION = OneOf(
-    "action",
-    {
-        "pause": FailureAction.PAUSE,
-        "continue": FailureAction.CONTINUE,
-        "rollback": FailureAction.ROLLBACK,
-        "retry": FailureAction.RETRY,
-    },
-)
-
-
-def repeatable_option(name: str, metavar: str, help: str) -> Decorator:
-    return click.option(f"--{name}", multiple=True, metavar=metavar, help=help)
+UPDATE_FAILURE_ACTION = OneOf("action", keywords(FailureAction))

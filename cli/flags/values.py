@@ -22,9 +22,9 @@ from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.routes import NO_OPTIONS, ResponseHeader, Route, RouteOptions
 from pyswarm.proto.model.spec import ConfigReference, FileTarget, Mount, PortConfig, SecretReference, VolumeSpec
-from pyswarm.proto.model.states import MountType, PublishMode
+from pyswarm.proto.model.states import MountType, PublishMode, keywords
 
-_PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
+_PUBLISH_MODES = keywords(PublishMode)
 _ROUTE_KEYS = ("host", "path", "exact-path", "certificate")
 _ROUTE_SWITCHES = frozenset({"exact-path", "strip-prefix", "sticky", "compress", "hsts"})
 _MOUNT_TYPES = {

@@ -44,7 +44,7 @@ class SpecField(NamedTuple):
     switch: str = ""
     """For a boolean of `ContainerSpec` that Docker lacks: its heading in `service inspect --pretty`.
 
-    A switch has the same name in stack files and in `ContainerConfig`, and is passed on automatically.
+    A switch has the same name in stack files and in `ContainerConfig`.
     """
 
 

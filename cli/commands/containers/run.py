@@ -9,7 +9,8 @@ from typing import Any, Final
 import click
 
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.flags.run.options import CREATE_OPTIONS, UNSUPPORTED, with_options
+from pyswarm.cli.flags.option_table import with_options
+from pyswarm.cli.flags.run.options import CREATE_OPTIONS, UNSUPPORTED
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS
 

@@ -10,7 +10,8 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.standalone import connect_standalone
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, stop_options
-from pyswarm.cli.flags.run.options import LIMITS, with_options
+from pyswarm.cli.flags.option_table import with_options
+from pyswarm.cli.flags.run.options import LIMITS
 from pyswarm.cli.flags.run.spec import update_body
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.containers.container_rows import published_ports

@@ -1,35 +1,17 @@
 """Options of `run` and `create`. Most map to one field of Docker's request body; spec.py handles the rest."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
 import click
 
-from pyswarm.cli.command_classes import Decorator, all_of
+from pyswarm.cli.flags.option_table import Option
 from pyswarm.cli.flags.types import BYTES, COUNT, CPUS, DURATION, INT, SWAP
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.common.docker_api.times import nanoseconds
 
 Json = dict[str, Any]
-
-
-class Option(NamedTuple):
-    """One command-line option. `names` lists its spellings, such as "-m --memory".
-
-    `value` is a Click type, or a metavar that ends in "..." if the option can be repeated, or "" for a boolean flag.
-    `field` is the path in the body at which the result of `convert` is stored.
-    """
-
-    names: str
-    value: click.ParamType | str  # type: ignore[type-arg, unused-ignore]
-    help: str
-    field: str = ""
-    convert: Callable[[Any], object] = lambda value: list(value) if isinstance(value, tuple) else value
-
-    @property
-    def key(self) -> str:
-        return self.names.split()[-1].removeprefix("--").replace("-", "_")
 
 
 LIMITS: Final = (
@@ -236,10 +218,6 @@ UNSUPPORTED: Final = (
 )
 
 
-def with_options(options: Sequence[Option], more: Sequence[Decorator] = ()) -> Decorator:
-    return all_of(*map(_click_option, options), *more)
-
-
 def body_fields(options: Iterable[Option], flags: Mapping[str, Any]) -> Json:
     """Return the part of the body that comes from options with a `field`. Raises InvalidArgument."""
     body: Json = {"HostConfig": {}}
@@ -250,14 +228,5 @@ def body_fields(options: Iterable[Option], flags: Mapping[str, Any]) -> Json:
             section = body
             for part in parents:
                 section = section.setdefault(part, {})
-            section[name] = option.convert(value)
+            section[name] = option.convert(list(value) if isinstance(value, tuple) else value)
     return body
-
-
-def _click_option(option: Option) -> Decorator:
-    names, value = (*option.names.split(), option.key), option.value
-    if not isinstance(value, str):
-        return click.option(*names, type=value, help=option.help)
-    if not value:
-        return click.option(*names, is_flag=True, help=option.help)
-    return click.option(*names, multiple=value.endswith("..."), metavar=value.removesuffix("..."), help=option.help)

@@ -2,12 +2,13 @@
 
 import posixpath
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.env_file import parse_env_file
+from pyswarm.cli.flags.option_table import Flags
 from pyswarm.cli.flags.run.networks import network_fields, port_fields
 from pyswarm.cli.flags.run.options import CREATE_OPTIONS, LIMITS, Json, body_fields
 from pyswarm.cli.flags.values import parse_env, parse_labels, parse_mount
@@ -23,8 +24,6 @@ from pyswarm.common.values.units import parse_bytes, whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.standalone import StandaloneSpec
 from pyswarm.proto.model.states import MountType
-
-Flags = Mapping[str, Any]
 
 STREAMS: Final = ("stdin", "stdout", "stderr")
 _API_VERSION: Final = (1, 44)

@@ -23,7 +23,7 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.loader import comments, documents
 from pyswarm.cli.compose.project import command_lines, composition, trees
 from pyswarm.cli.dashboard.pages.urls import parse_url
-from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, users, values, words
+from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, users, values
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
 from pyswarm.common import audit_record, printable, problems, procfs
 from pyswarm.common.backup import backup_file
@@ -244,7 +244,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "cli/flags/values.py:parse_config": values.parse_config,
     "cli/flags/values.py:parse_preference": values.parse_preference,
     "cli/flags/values.py:parse_scale": lambda text: values.parse_scale(text.split("\n")),
-    "cli/flags/words.py:words_of": lambda text: words.words_of("--entrypoint", text),
+    "cli/flags/shell_words.py:words_of": lambda text: shell_words.words_of("--entrypoint", text),
     "common/backup/backup_file.py:parse_key": backup_file.parse_key,
     "common/audit_record.py:parse_line": lambda text: audit_record.parse_line(text.encode()),
     "common/pki/external_ca.py:parse_external_cas": lambda text: external_ca.parse_external_cas(
