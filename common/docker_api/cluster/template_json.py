@@ -33,6 +33,7 @@ def json_name(field_name: str) -> str:
     return field_name.title().replace("_", "")
 
 
+DNS_CONFIG: Final = {"Nameservers": "dns_servers", "Search": "dns_search", "Options": "dns_options"}
 CONTAINER_SPEC: Final[FieldTable] = {
     "Image": "image",
     "Labels": "labels",
@@ -72,7 +73,6 @@ CONTAINER_EXTENSIONS: Final[FieldTable] = {
     "Tuning": lambda container: _record_json(container.tuning),
     **{json_name(name): name for name in SWITCHES},
 }
-DNS_CONFIG: Final = {"Nameservers": "dns_servers", "Search": "dns_search", "Options": "dns_options"}
 RESTART_POLICY: Final = {
     "Condition": "condition",
     "Delay": "delay_seconds",
