@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from pyswarm.cli.client.stack_volumes import StackVolume
 from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.trees import table_node, text_node, with_entries
 from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.trees import table_node, text_node, with_entries
 from pyswarm.common.specs.volume_options import LOCAL, is_cluster_mount, is_named_volume
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ServiceSpec, mounts_of

@@ -16,7 +16,7 @@ from pyswarm.cli.client.node_storage import CONCURRENT_QUERIES
 from pyswarm.cli.client.stack_volumes import image_volumes_on_nodes
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import container_name_of, sidecar_places
-from pyswarm.cli.compose.project.trees import services_of
+from pyswarm.cli.compose.trees import services_of
 from pyswarm.cli.projects.mounts.model import MountKind, MountRow
 from pyswarm.cli.projects.mounts.volume_names import replica_volume_name
 from pyswarm.common.clients.stored_logins import StoredLogins

@@ -6,8 +6,8 @@ keep their content together. An unquoted `;`, `&`, `|`, `<` or `>` ends the comm
 
 from pyswarm.cli.compose.document import Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.project.trees import text_node, with_entries
 from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.trees import text_node, with_entries
 
 _ESCAPES = {"n": "\n", "t": "\t"}
 _CLOSERS = {"'": "'", '"': '"', "`": "`", "(": ")"}

@@ -26,7 +26,8 @@ from pyswarm.cli.compose.project.merging import (
 )
 from pyswarm.cli.compose.project.paths import is_remote, joined, rebased
 from pyswarm.cli.compose.project.sources import NESTING_MAX, Sources
-from pyswarm.cli.compose.project.trees import (
+from pyswarm.cli.compose.reader import Section, did_you_mean
+from pyswarm.cli.compose.trees import (
     map_at,
     services_of,
     table_node,
@@ -35,7 +36,6 @@ from pyswarm.cli.compose.project.trees import (
     with_services,
     without_keys,
 )
-from pyswarm.cli.compose.reader import Section, did_you_mean
 
 _MOUNT_OVERRIDES = "x-pyswarm"
 """A table whose keys are paths; cli/projects/mounts reads it."""

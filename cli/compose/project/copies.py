@@ -12,8 +12,8 @@ from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, T
 from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.trees import map_at, nodes_at, text_at, with_entries, without_keys
 from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.trees import map_at, nodes_at, text_at, with_entries, without_keys
 from pyswarm.proto.model.networks import BUILT_IN, HOST
 from pyswarm.proto.model.users import UserSpec
 

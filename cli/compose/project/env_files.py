@@ -8,8 +8,8 @@ from pyswarm.cli.compose.containers.variables import env_file_entry
 from pyswarm.cli.compose.document import Node, Scalar, Table, failure
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.project.sources import Sources
-from pyswarm.cli.compose.project.trees import map_at, text_at, text_node, with_entries, without_keys
 from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.trees import map_at, text_at, text_node, with_entries, without_keys
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.proto.errors import InvalidArgument
 

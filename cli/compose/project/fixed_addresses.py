@@ -5,7 +5,8 @@ from ipaddress import IPv4Address, IPv4Network
 from pyswarm.cli.compose.document import Node, Sequence, Table
 from pyswarm.cli.compose.external import is_external
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.project.trees import (
+from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.trees import (
     nodes_at,
     services_of,
     text_at,
@@ -14,7 +15,6 @@ from pyswarm.cli.compose.project.trees import (
     with_services,
     without_keys,
 )
-from pyswarm.cli.compose.reader import Section
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.model.networks import virtual_address_key
 

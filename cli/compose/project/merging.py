@@ -16,7 +16,7 @@ from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, T
 from pyswarm.cli.compose.loader.yaml_text import RESET
 from pyswarm.cli.compose.merge import as_list, as_table, merge_tables
 from pyswarm.cli.compose.overrides import without_overridden
-from pyswarm.cli.compose.project.trees import map_at, table_node, text_at, text_node, without_keys
+from pyswarm.cli.compose.trees import map_at, table_node, text_at, text_node, without_keys
 from pyswarm.common.rules.windows import split_short_mount
 
 Removals = Mapping[str, "Removals | None"]

@@ -21,10 +21,10 @@ from pyswarm.cli.compose.project.shared_namespaces import (
     with_dependencies,
     with_sidecars,
 )
-from pyswarm.cli.compose.project.trees import with_entries, without_keys
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.routes import is_route
 from pyswarm.cli.compose.service_networks import IMPLIED_KEY
+from pyswarm.cli.compose.trees import with_entries, without_keys
 from pyswarm.common.validation.network_attachments import alias_problems
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE
 

@@ -9,7 +9,7 @@ from pyswarm.cli.compose.parse import StackFile, parse_tree
 from pyswarm.cli.compose.project.defaults import with_compose_defaults
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.service_keys import as_stack_tree
-from pyswarm.cli.compose.project.trees import services_of
+from pyswarm.cli.compose.trees import services_of
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, stack_service_name
 from pyswarm.proto.model.states import StartCondition
 

@@ -6,9 +6,9 @@ from ipaddress import IPv6Address, ip_address
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.endpoints import LOOPBACK_KEY, RestrictedPort, ports_of, restricted_ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.project.trees import with_entries
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.routes import is_route
+from pyswarm.cli.compose.trees import with_entries
 from pyswarm.common.values.ports import LOOPBACK, is_loopback_ipv4
 
 

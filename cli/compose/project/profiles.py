@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterator, Mapping
 
 from pyswarm.cli.compose.document import FilePosition, Table, failure
-from pyswarm.cli.compose.project.trees import services_of, text_at, with_entries, with_services, without_keys
 from pyswarm.cli.compose.reader import Section, did_you_mean
+from pyswarm.cli.compose.trees import services_of, text_at, with_entries, with_services, without_keys
 
 _ALL_PROFILES = "*"
 

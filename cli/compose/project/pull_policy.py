@@ -4,8 +4,8 @@ import re
 from enum import Enum
 
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.trees import services_of
 from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.trees import services_of
 
 
 class PullPolicy(Enum):

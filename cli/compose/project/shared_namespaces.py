@@ -12,8 +12,8 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import SERVICE, SIDECAR
 from pyswarm.cli.compose.project.merging import content_of
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.trees import services_of, with_entries, without_keys
 from pyswarm.cli.compose.reader import Section, did_you_mean
+from pyswarm.cli.compose.trees import services_of, with_entries, without_keys
 
 _CONDITIONS: Final = ("service_started", "service_healthy", "service_completed_successfully")
 """From the weakest to the strongest."""

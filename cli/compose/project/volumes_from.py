@@ -9,7 +9,8 @@ from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.merge import as_table
 from pyswarm.cli.compose.project.merging import mount_target
 from pyswarm.cli.compose.project.sources import NESTING_MAX, Sources
-from pyswarm.cli.compose.project.trees import (
+from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.trees import (
     services_of,
     table_node,
     text_at,
@@ -18,7 +19,6 @@ from pyswarm.cli.compose.project.trees import (
     with_services,
     without_keys,
 )
-from pyswarm.cli.compose.reader import Section
 from pyswarm.common.rules.windows import split_short_mount
 
 _KEY = "volumes_from"

@@ -10,8 +10,8 @@ from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, T
 from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.trees import table_node, text_node, with_entries, without_keys
 from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.trees import table_node, text_node, with_entries, without_keys
 from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, SINGLE_NODE_KEY
 from pyswarm.cli.projects.builds import ImageBuild
 from pyswarm.cli.projects.mounts import file_names as names

@@ -17,11 +17,12 @@ from lib.source import product_files, tree_of
 
 from pyswarm.cli import compose
 from pyswarm.cli.commands.shared import parse_filters
+from pyswarm.cli.compose import trees
 from pyswarm.cli.compose.document import FilePosition
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.loader import comments, documents
-from pyswarm.cli.compose.project import command_lines, composition, trees
+from pyswarm.cli.compose.project import command_lines, composition
 from pyswarm.cli.dashboard.pages.urls import parse_url
 from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, users, values
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
@@ -379,7 +380,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "cli/compose/loader/documents.py:parse_project_file": lambda text: documents.parse_project_file(text, "a"),
     "cli/compose/project/command_lines.py:split_command": _command_line,
     "cli/compose/project/composition.py:parse_file": lambda text: composition.parse_file("a", "a", text),
-    "cli/compose/project/trees.py:text_node": lambda text: trees.text_node(text, FilePosition("a", 1, 1)),
+    "cli/compose/trees.py:text_node": lambda text: trees.text_node(text, FilePosition("a", 1, 1)),
     "cli/compose/parse.py:parse_stack": _stack,
     "cli/compose/parse.py:parse_tree": lambda t: compose.parse_tree(documents.parse_document(t, "a"), stack="s"),
     "cli/compose/parse.py:merged_text": lambda text: compose.merged_text([("a", text)], environment={}),
