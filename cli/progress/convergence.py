@@ -1,8 +1,9 @@
-"""Decide whether a service has converged, from its current state and how long that state has lasted.
+"""Decide whether a service has converged after a request, or will not.
 
 Pure: `evaluate` maps (goal, observation, timers, now) to a verdict, which includes when to check again if no event
-arrives. A service has converged when the desired number of tasks of the newest version are running, no update is in
-progress, and this has held for the update's monitor period. The wait fails, with a reason, on tasks that keep failing,
+arrives. Whether tasks serve, have completed or keep exiting comes from the assessment (common/rules/health.py). This
+module adds what concerns the request: the desired number of tasks must have the newest version, no update may be in
+progress, and the tasks must outlast their watch (watch.py). The wait fails, with a reason, on tasks that keep exiting,
 on tasks that no node can take, and on updates that were paused or rolled back. `deadline.py` handles services that
 merely make no progress.
 """
@@ -15,23 +16,29 @@ from itertools import filterfalse
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, unchecked_warning, watched_until
 from pyswarm.cli.view.table import natural_key
 from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.health import Assessment, assess, exit_cause
 from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem, port_problem
+from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, STABLE_SECONDS, is_ready
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.task_waits import current_update_config, waits_for_volume_operation
+from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
-from pyswarm.proto.model.states import FailureAction, JobState, RestartCondition, StableSlots, TaskState, UpdateState
+from pyswarm.proto.model.states import FailureAction, JobState, StableSlots, TaskState, UpdateState
 
 FAILURES_MAX = 3
-"""How many tasks of one slot may fail before the wait is abandoned."""
+"""How many tasks of one slot may exit in a row before the wait is abandoned. After an update, a crash loop suffices."""
 
 UNPLACED_SECONDS_MAX = 20.0
 """How long a task may remain unschedulable. This allows for a node that is just joining."""
 
 BLOCKED_SECONDS_MAX = 3.0
 """How long to wait for a dependency that cannot start, in case the current request has just fixed it."""
+
+FAILING_STATES = (HealthState.CRASH_LOOP, HealthState.DOWN)
 
 
 class Goal(Struct, frozen=True):
@@ -48,16 +55,34 @@ class Goal(Struct, frozen=True):
     tolerates_crashes: bool = False
     """Whether tasks may fail until the progress deadline. Kubernetes apps often crash until their dependencies start.
     """
+    watch: Watch = Watch()
+    must_complete: bool = False
+    """Whether it is a one-time step, whose tasks are done only when they have exited."""
+    has_timeout: bool = False
+    """Whether the caller limits the wait, and wants a program to have all that time to open its ports."""
 
 
 class Observation(Struct, frozen=True):
-    """`service` is None when it is gone; `desired` is the number of tasks wanted now."""
+    """`service` is None when it is gone; `desired` is the number of tasks wanted now.
+
+    `health` is the managers' assessment, if they make one, and `assessed_at` is the time by their clock.
+    """
 
     service: Service | None
     desired: int = 0
     tasks: tuple[Task, ...] = ()
     hostnames: Mapping[str, str] = {}
     lost_node_ids: frozenset[str] = frozenset()
+    health: ServiceHealth | None = None
+    assessed_at: float = 0.0
+
+    def assessment(self) -> Assessment:
+        """The managers report no details of slots, so their rule is applied to the tasks again."""
+        assert self.service is not None
+        facts = assess(
+            self.service, self.tasks, desired=self.desired, lost_node_ids=self.lost_node_ids, now=self.assessed_at
+        )
+        return facts if self.health is None else replace(facts, health=self.health)
 
 
 class Timers(Struct, frozen=True):
@@ -112,11 +137,10 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
         return _evaluate_held(ServiceProgress(goal.name, 0, observation.desired), service.hold, timers, now)
     if service.spec.mode.is_job:
         return _evaluate_job(goal, service, observation, timers, now)
-    update = _update_since_request(service, goal)
-    is_updated = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+    update, facts = _update_since_request(service, goal), observation.assessment()
     # An update that ended before the request may also have kept tasks of an earlier version.
     is_up_to_date = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
-    slots = _slots(service, observation, goal, is_up_to_date=is_up_to_date)
+    slots = _slots(service, observation, facts, goal, is_up_to_date=is_up_to_date)
     # Stable slots above the replica count are removed one at a time, and do not count towards the desired number.
     surplus = [slot for slot in slots if int(slot.name) > observation.desired] if service.spec.stable_slots else []
     done = sum(slot.is_done for slot in slots) - sum(slot.is_done for slot in surplus)
@@ -132,32 +156,99 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
         message = _last_failure(service, observation, goal)
     if failure := _update_failure(update, message, goal):
         return _failed(progress, failure, _update_remedy(service, observation, goal))
-    if failure := _task_failure(service, observation, goal, slots):
-        return _failed(progress, failure, _remedy(goal.name))
+    if len(slots) <= observation.desired and (failure := _task_failure(service, observation, facts, goal)):
+        advice = f" {rollback_advice(goal.name)}" if update is UpdateState.COMPLETED else ""
+        return _failed(progress, failure, _remedy(goal.name) + advice)
     if (unplaced := _unplaced_reason(observation)) is not None:
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
     is_updating = update in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
-    is_settled = progress.done >= observation.desired and not is_updating
+    is_waiting_for_update = is_updating and not _has_passed_its_checks(service, observation, goal)
+    is_settled = progress.done >= observation.desired and not is_waiting_for_update
     if not is_settled and _was_already_paused(service, observation, slots):
         pause_reason = _update_failure(service.update_status.state, service.update_status.message, goal)
         return _failed(progress, pause_reason, f"Resume it: `pyswarm service update --resume {goal.name}`.")
     if not is_settled or surplus:
         note = _rollback_note(update, service.update_status.message) or _slot_order_note(service, progress, surplus)
         return Verdict(_with_note(progress, note), Timers())
+    return _verify(progress, goal, observation, facts.health, timers, now)
+
+
+def _has_passed_its_checks(service: Service, observation: Observation, goal: Goal) -> bool:
+    """Whether `up` need not wait for the managers to end an update, which they do after its monitor period."""
+    if not goal.watch.is_thorough or service.update_status.state is not UpdateState.UPDATING:
+        return False
+    tasks = (task for task in observation.tasks if task.is_live or is_stopping(task, observation))
+    return all(task.spec_version == service.spec_version and is_checked(service, task) for task in tasks)
+
+
+def _verify(
+    progress: ServiceProgress, goal: Goal, observation: Observation, health: ServiceHealth, timers: Timers, now: float
+) -> Verdict:
+    """Evaluate a service that has all its tasks: they must outlast their watch, and for `up` the service must serve."""
+    service, watch = observation.service, goal.watch
+    assert service is not None
+    running = [task for task in observation.tasks if is_ready(task)]
+    if goal.must_complete and running:
+        return Verdict(_with_note(progress, "waiting for it to complete"), Timers())
+    problem = port_problem(service, running)
+    if watch.is_thorough and (verdict := _until_it_serves(progress, goal, health, problem, now)) is not None:
+        return verdict
     since = now if timers.stable_since is None else timers.stable_since
-    period = 0.0 if is_updated or observation.desired == 0 else service.spec.update_config.monitor_seconds
-    if now - since >= period:
-        # If no task had to be replaced, running tasks may violate the new spec.
-        note, reason = f"Service {goal.name} converged", update_reason(service.update_status)
-        if is_updated and reason.code == ReasonCode.TASKS_VIOLATE_SPEC:
-            note += f"; {reason.args['violations']}"
-        if problem := port_problem(service, observation.tasks):
-            progress = replace(progress, warning=f"service {goal.name}: {problem.text}")
-        return Verdict(_with_note(progress, note, Convergence.CONVERGED), Timers(since))
-    seconds = f"{max(1, round(period - (now - since)))}"
-    note = f"Waiting {seconds} second{'s' * (seconds != '1')} to verify that tasks are stable..."
-    # Recheck once a second for the countdown, and exactly when the period ends.
-    return Verdict(_with_note(progress, note), Timers(since), min(since + period, now + 1.0))
+    update = _update_since_request(service, goal)
+    is_updated = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+    needs_period = not (watch.is_thorough or is_updated or observation.desired == 0)
+    watched = [task for task in running if task.id not in watch.exempt_ids]
+    watched = watched if watch.is_thorough or (watch.was_listening and not problem) else []
+    remaining = max(
+        [
+            since + service.spec.update_config.monitor_seconds - now if needs_period else 0.0,
+            *(watched_until(service, task, watch, now=now) - observation.assessed_at for task in watched),
+        ]
+    )
+    unchecked = next((task for task in watched if not (is_checked(service, task) or is_listening([task]))), None)
+    if remaining > 0:
+        seconds = f"{max(1, round(remaining))} second{'s' * (round(remaining) > 1)}"
+        note = f"Waiting {seconds} to verify that tasks are stable..."
+        if unchecked is not None:
+            note = f"Waiting up to {seconds} for it to listen on a port, because it has no health check..."
+        # Recheck once a second for the countdown, and exactly when the period ends.
+        return Verdict(_with_note(progress, note), Timers(since), now + min(remaining, 1.0))
+    # If no task had to be replaced, running tasks may violate the new spec.
+    note, reason = f"Service {goal.name} converged", update_reason(service.update_status)
+    if is_updated and reason.code == ReasonCode.TASKS_VIOLATE_SPEC:
+        note += f"; {reason.args['violations']}"
+    if problem is not None:
+        progress = replace(progress, warning=f"service {goal.name}: {problem.text}")
+    elif health.state in FAILING_STATES:
+        progress = replace(progress, warning=failing_warning(goal.name, health))
+    elif unchecked is not None:
+        progress = replace(progress, warning=unchecked_warning(goal.name, unchecked, watch))
+    return Verdict(_with_note(progress, note, Convergence.CONVERGED), Timers(since))
+
+
+def _until_it_serves(
+    progress: ServiceProgress, goal: Goal, health: ServiceHealth, problem: PortProblem | None, now: float
+) -> Verdict | None:
+    """Return None if the service serves or has completed. Its state also changes with time, without an event."""
+    if health.reason == HealthReason.NO_MATCHING_NODE:
+        return _failed(progress, health.text, _placement_remedy(goal.name))
+    if problem is not None:
+        is_overdue = health.reason == HealthReason.PORT_NOT_SERVED and health.state != HealthState.STARTING
+        if is_overdue and not goal.has_timeout:
+            return _failed(progress, problem.cause, f"{problem.remedy} `--wait-timeout SECONDS` waits longer.")
+        progress = _with_note(progress, f"waiting for its port: {problem.cause}", remedy=problem.remedy)
+    elif health.state == HealthState.CRASH_LOOP:
+        note = f"waiting until it has run for {STABLE_SECONDS:g} s, because it has crashed repeatedly: {health.cause}"
+        progress = _with_note(progress, note)
+    elif health.state in (HealthState.SERVING, HealthState.COMPLETED):
+        return None
+    return Verdict(progress, Timers(), now + 1.0)
+
+
+def failing_warning(name: str, health: ServiceHealth) -> str:
+    """Describe a service in one of `FAILING_STATES`, with the remedy on a second line."""
+    state = "in a crash loop" if health.state == HealthState.CRASH_LOOP else health.state
+    return f"service {name} is {state}: {health.text}\nSee `pyswarm why {name}`."
 
 
 def _evaluate_held(progress: ServiceProgress, hold: Hold, timers: Timers, now: float) -> Verdict:
@@ -203,6 +294,10 @@ def _with_note(
 
 def _remedy(name: str) -> str:
     return f"See `pyswarm service ps --no-trunc {name}` and `pyswarm service logs {name}`."
+
+
+def _placement_remedy(name: str) -> str:
+    return f"Change the service's requirements or the nodes. See `pyswarm service ps --no-trunc {name}`."
 
 
 # -- jobs
@@ -252,7 +347,9 @@ def _job_slots(service: Service, observation: Observation) -> tuple[Slot, ...]:
 # -- slots
 
 
-def _slots(service: Service, observation: Observation, goal: Goal, *, is_up_to_date: bool) -> tuple[Slot, ...]:
+def _slots(
+    service: Service, observation: Observation, facts: Assessment, goal: Goal, *, is_up_to_date: bool
+) -> tuple[Slot, ...]:
     """Return every slot that is filled or should be, sorted by name.
 
     `is_up_to_date` means that the managers report the update as complete, so earlier versions count as current.
@@ -260,6 +357,7 @@ def _slots(service: Service, observation: Observation, goal: Goal, *, is_up_to_d
     by_slot: dict[str, list[Task]] = defaultdict(list)
     for task in observation.tasks:
         by_slot[slot_name(task, observation)].append(task)
+    completed = {slot_name(slot.task, observation) for slot in facts.slots if slot.state is HealthState.COMPLETED}
     slots = []
     for name in sorted(by_slot, key=natural_key):
         tasks = sorted(by_slot[name], key=lambda t: (t.spec_version, t.created_at, t.id))
@@ -272,12 +370,13 @@ def _slots(service: Service, observation: Observation, goal: Goal, *, is_up_to_d
         is_queued = newest.state is TaskState.PENDING and any(is_stopping(task, observation) for task in tasks)
         is_queued = is_queued or waits_for_volume_operation(newest)
         error = next((task_error(t) for t in recent if task_error(t) and not (is_queued and t is newest)), "")
-        if desired:
-            is_current = newest.spec_version == service.spec_version or is_up_to_date
-            is_done = is_current and newest.state is TaskState.RUNNING and newest.desired_state is TaskState.RUNNING
+        is_current = newest.spec_version == service.spec_version or is_up_to_date
+        if is_current and name in completed:
+            slots.append(Slot(name, TaskState.COMPLETE, True))
+        elif desired:
+            is_serving = is_ready(newest) and newest.node_id not in observation.lost_node_ids
+            is_done = is_current and is_serving and newest.desired_state is TaskState.RUNNING
             slots.append(Slot(name, newest.state, is_done, "" if is_done else error))
-        elif _has_finished(service, newest):
-            slots.append(Slot(name, newest.state, True))
     return tuple(slots)
 
 
@@ -289,13 +388,6 @@ def is_stopping(task: Task, observation: Observation) -> bool:
     """Whether a task is being stopped and still holds resources on a node that can be expected to stop it."""
     is_on_node = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
     return not task.is_wanted and is_on_node and task.node_id not in observation.lost_node_ids
-
-
-def _has_finished(service: Service, task: Task) -> bool:
-    """Whether the task succeeded and its restart policy does not restart it."""
-    condition = service.spec.task_template.restart_policy.condition
-    restarts = condition in (RestartCondition.ANY, RestartCondition.UNSET)
-    return task.state is TaskState.COMPLETE and not restarts and task.spec_version == service.spec_version
 
 
 # -- reasons to give up
@@ -360,37 +452,22 @@ def _last_failure(service: Service, observation: Observation, goal: Goal) -> str
     return problem.cause if (problem := _lost_port(service, observation, goal)) else ""
 
 
-def _task_failure(service: Service, observation: Observation, goal: Goal, slots: Sequence[Slot]) -> str:
+def _task_failure(service: Service, observation: Observation, facts: Assessment, goal: Goal) -> str:
     """Return why tasks will never run, or "" while they still may."""
-    policy = service.spec.task_template.restart_policy
-    failed = {TaskState.FAILED, TaskState.REJECTED}
-    if policy.condition is RestartCondition.ANY:
-        failed.add(TaskState.COMPLETE)
     tolerates_crashes = goal.tolerates_crashes or current_update_config(service).failure_action is FailureAction.RETRY
-    if tolerates_crashes and policy.condition is not RestartCondition.NONE and not policy.max_attempts:
-        failed = {TaskState.REJECTED}  # for example, a missing image, which waiting does not fix
-    failures: dict[str, list[Task]] = defaultdict(list)
-    for task in observation.tasks:
-        if task.status.node_condition:
-            continue  # its node was at fault, and the restart policy does not apply
-        if (
-            task.state in failed
-            and task.spec_version == service.spec_version
-            and task.id not in goal.previously_ended_ids
-        ):
-            failures[slot_name(task, observation)].append(task)
-    done = {slot.name for slot in slots if slot.is_done}
-    for name in sorted(failures, key=natural_key):
-        tasks = failures[name]
-        max_failures = 1 if policy.condition is RestartCondition.NONE else FAILURES_MAX
-        if policy.max_attempts:
-            max_failures = min(max_failures, policy.max_attempts + 1)
-        if name in done or len(tasks) < max_failures or len(slots) > observation.desired:
-            continue
-        last = max(tasks, key=lambda t: (t.status.timestamp, t.id))
-        times = f"{len(tasks)} times" if len(tasks) > 1 else "once and is not restarted"
-        reason = task_error(last) or last.status.message or f"it is {last.state.name.lower()}"
-        return f"task {goal.name}.{name} failed {times}: {reason}"
+    is_updated = _update_since_request(service, goal) is UpdateState.COMPLETED
+    for slot in sorted(facts.slots, key=lambda slot: natural_key(slot_name(slot.task, observation))):
+        exits = [task for task in slot.restarts.exits if task.spec_version == service.spec_version]
+        is_given_up = slot.reason is HealthReason.GIVEN_UP and facts.health.missing
+        if not is_given_up:
+            exits = [task for task in exits if task.id not in goal.previously_ended_ids]
+            # Waiting does not fix a task that is rejected, for example for a missing image.
+            exits = [task for task in exits if not tolerates_crashes or task.state is TaskState.REJECTED]
+        limit = 1 if is_given_up else CRASH_LOOP_EXITS if is_updated else FAILURES_MAX
+        if len(exits) >= limit and not is_ready(slot.task):
+            times = f"{len(exits)} times" if len(exits) > 1 else "once and is not restarted"
+            cause = exit_cause(exits[0]) or exits[0].status.message or f"it is {exits[0].state.name.lower()}"
+            return f"task {goal.name}.{slot_name(slot.task, observation)} failed {times}: {cause}"
     return ""
 
 
@@ -407,6 +484,5 @@ def _unplaced_reason(observation: Observation) -> str | None:
 def _wait_for_a_node(progress: ServiceProgress, reason: str, timers: Timers, now: float, goal: Goal) -> Verdict:
     since = now if timers.unplaced_since is None else timers.unplaced_since
     if now - since >= UNPLACED_SECONDS_MAX:
-        remedy = f"Change the service's requirements or the nodes. See `pyswarm service ps --no-trunc {goal.name}`."
-        return _failed(progress, reason, remedy)
+        return _failed(progress, reason, _placement_remedy(goal.name))
     return Verdict(_with_note(progress, reason), Timers(unplaced_since=since), since + UNPLACED_SECONDS_MAX)

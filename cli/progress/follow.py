@@ -5,6 +5,7 @@ reads the whole state each time. A lost connection is reopened, with backoff, un
 """
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
@@ -12,12 +13,13 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, evaluate
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.cli.progress.watch import Watch, is_listening
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Task
-from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.model.states import NodeState, TaskState
 
 READ_INTERVAL_SECONDS = 0.1
 """Minimum time between two reads, so that a burst of commits does not become a burst of reads."""
@@ -28,7 +30,9 @@ async def prepare_goal(client: ControlClient, service_id: str, name: str, *, is_
     row = (await client.services([service_id]))[0]
     task_list = await client.tasks(service_ids=[service_id])
     dead = frozenset(task.id for task in task_list.tasks if task.state.is_terminal)
-    return Goal(service_id, name, row.service.update_status, dead, is_rollback)
+    running = frozenset(task.id for task in task_list.tasks if task.state is TaskState.RUNNING)
+    watch = Watch(was_listening=is_listening(task_list.tasks), exempt_ids=running)
+    return Goal(service_id, name, row.service.update_status, dead, is_rollback, watch=watch)
 
 
 async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporter, *, stack: str = "") -> list[str]:
@@ -55,6 +59,7 @@ class _Follower:
         self._timers = {goal.service_id: Timers() for goal in goals}
         self._clocks: dict[str, Clocks | None] = dict.fromkeys(self._timers)
         self._retry = ReconnectPolicy()
+        self._clock_offset = -math.inf
         self.warnings: list[str] = []
 
     async def run(self) -> None:
@@ -100,7 +105,7 @@ class _Follower:
 
     async def _check(self) -> tuple[list[ServiceProgress], float | None]:
         """Read and evaluate the goals' services and tasks. Also return the latest time for the next check."""
-        observations = await observe(self._client, self._goals, self._stack)
+        observations = await self._observe()
         self._retry.reset()
         now = SYSTEM_CLOCK.monotonic()
         verdicts = [
@@ -115,6 +120,21 @@ class _Follower:
             )
         recheck_times = [verdict.recheck_at for verdict in verdicts if verdict.recheck_at is not None]
         return [verdict.progress for verdict in verdicts], min(recheck_times, default=None)
+
+    async def _observe(self) -> dict[str, Observation]:
+        """Return the current state of each goal's service, by service id."""
+        if self._stack:
+            rows = await self._client.services(stack=self._stack)
+        else:
+            rows = [row for goal in self._goals for row in await _service_or_none(self._client, goal.service_id)]
+        ids = [row.service.id for row in rows]
+        task_list = await self._client.tasks(service_ids=ids) if ids else TaskList((), {}, {}, {})
+        # Managers up to 0.4.0 do not report their time. The newest write is a lower bound, and a close one in a deploy.
+        now = SYSTEM_CLOCK.monotonic()
+        written_at = max((item.updated_at for item in (*task_list.tasks, *(row.service for row in rows))), default=0.0)
+        self._clock_offset = max(self._clock_offset, written_at - now)
+        observations = observations_of(rows, task_list, now=now + self._clock_offset)
+        return {goal.service_id: observations.get(goal.service_id, Observation(None)) for goal in self._goals}
 
 
 class _Changes:
@@ -146,19 +166,8 @@ class _Changes:
             raise self._error
 
 
-async def observe(client: ControlClient, goals: Sequence[Goal], stack: str) -> dict[str, Observation]:
-    """Return the current state of each goal's service, by service id."""
-    if stack:
-        rows = await client.services(stack=stack)
-    else:
-        rows = [row for goal in goals for row in await _service_or_none(client, goal.service_id)]
-    ids = [row.service.id for row in rows]
-    observations = observations_of(rows, await client.tasks(service_ids=ids)) if ids else {}
-    return {goal.service_id: observations.get(goal.service_id, Observation(None)) for goal in goals}
-
-
-def observations_of(rows: Sequence[ServiceRow], task_list: TaskList) -> dict[str, Observation]:
-    """Return the state of each service, by service id."""
+def observations_of(rows: Sequence[ServiceRow], task_list: TaskList, *, now: float) -> dict[str, Observation]:
+    """Return the state of each service, by service id. `now` stands in for the time of managers that report none."""
     tasks: dict[str, list[Task]] = {}
     for task in task_list.tasks:
         tasks.setdefault(task.service_id, []).append(task)
@@ -166,7 +175,15 @@ def observations_of(rows: Sequence[ServiceRow], task_list: TaskList) -> dict[str
     hostnames = {node.id: node.description.hostname or node.id for node in nodes}
     lost = frozenset(node.id for node in nodes if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED))
     return {
-        row.service.id: Observation(row.service, row.desired, tuple(tasks.get(row.service.id, ())), hostnames, lost)
+        row.service.id: Observation(
+            row.service,
+            row.desired,
+            tuple(tasks.get(row.service.id, ())),
+            hostnames,
+            lost,
+            row.health,
+            row.assessed_at or now,
+        )
         for row in rows
     }
 

@@ -1,64 +1,84 @@
 """Classify a deployed service before `up` changes it, and decide whether a failure is undone (pure)."""
 
-import math
 from collections.abc import Collection, Mapping
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate
-from pyswarm.common.rules.task_waits import current_update_config
-from pyswarm.proto.model.objects import Service, UpdateStatus
+from pyswarm.cli.progress.watch import Watch, is_listening, watched_until
+from pyswarm.common.rules.slot_health import STABLE_SECONDS, is_ready
+from pyswarm.proto.model.health import HealthReason, ServiceHealth
+from pyswarm.proto.model.objects import Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
 
+THOROUGH = Watch(is_thorough=True)
+
 
 class ServiceState(Struct, frozen=True):
-    """`goal` is what to wait for after the next request.
+    """`goal` is what to wait for after the next request, and `health` is the managers' assessment.
 
-    `is_settled` means that it has converged, and `is_working` that at least one task serves or has completed.
-    `has_stopped` means that it failed and is not restarted. `has_unfinished_update` means that a deploy is still being
-    rolled out, or has failed and was not undone. `was_rolled_back` means that its last update was reverted.
+    `is_settled` means that `up` has nothing to wait for, and `is_working` that at least one task serves or has
+    completed. `has_stopped` means that it has ended without success and is not restarted. `has_unfinished_update` means
+    that a deploy is still being rolled out or watched, or has failed and was not undone. `was_rolled_back` means that
+    its last update was reverted.
     """
 
     goal: Goal
+    health: ServiceHealth
     is_settled: bool
     is_working: bool
-    is_running: bool
-    has_completed: bool
     has_stopped: bool
     has_unfinished_update: bool
     was_rolled_back: bool
 
+    @property
+    def has_completed(self) -> bool:
+        return self.health.reason == HealthReason.EXITED
 
-def state_of(observation: Observation, *, now: float) -> ServiceState:
-    """`now` is the time of day."""
-    service = observation.service
+
+def state_of(observation: Observation, *, must_complete: bool = False) -> ServiceState:
+    """`must_complete` says that the service is a step that others wait for."""
+    service, tasks, facts = observation.service, observation.tasks, observation.assessment()
     assert service is not None
-    goal = Goal(service.id, service.spec.name, service.update_status)
-    progress = evaluate(goal, observation, Timers(stable_since=-math.inf), 0.0).progress
-    has_converged = progress.outcome is Convergence.CONVERGED
-    is_unstable = _has_just_restarted(service, observation, now)
-    is_updating = service.update_status.state is UpdateState.UPDATING
-    is_settled = has_converged and not (progress.warning or is_updating or is_unstable)
-    is_paused = service.update_status.state is UpdateState.PAUSED and not is_settled
-    has_live_task = any(task.is_live and task.is_wanted for task in observation.tasks)
-    is_running = any(task.is_live and task.state is TaskState.RUNNING for task in observation.tasks)
-    has_failed = progress.outcome is Convergence.FAILED and service.hold is None
+    health, update = facts.health, service.update_status
+    ready = [task for task in tasks if is_ready(task)]
+    passed = [task for task in ready if watched_until(service, task, THOROUGH) <= observation.assessed_at]
+    is_proven = any(task.spec_version == service.spec_version and _has_worked(task) for task in tasks) or any(
+        task.spec_version == service.spec_version for task in passed
+    )
+    # A task that was only moved, or started again after a reboot, needs no watching.
+    exempt = ready if is_proven and not facts.is_restarting else passed
+    watch = replace(THOROUGH, exempt_ids=frozenset(task.id for task in exempt))
+    goal = Goal(service.id, service.spec.name, watch=watch, must_complete=must_complete)
+    # An update in progress is followed like a new one.
+    baseline = UpdateStatus() if update.state is UpdateState.UPDATING else update
+    is_settled = (
+        evaluate(replace(goal, baseline=baseline), observation, Timers(), 0.0).progress.outcome is Convergence.CONVERGED
+    )
+    # The managers complete an update after its monitor period, which a program may outlast and still crash.
+    is_unproven = (
+        update.state is UpdateState.COMPLETED
+        and not is_proven
+        and any(task.spec_version == service.spec_version and task.created_at <= update.completed_at for task in tasks)
+    )
+    is_unfinished = not is_settled and (is_unproven or update.state in (UpdateState.UPDATING, UpdateState.PAUSED))
+    has_ended = health.reason in (HealthReason.GIVEN_UP, HealthReason.JOB_FAILED) and service.spec.schedule is None
     return ServiceState(
         replace(
             goal,
-            # An update in progress is followed like a new one.
-            baseline=UpdateStatus() if is_updating else service.update_status,
-            previously_ended_ids=frozenset(task.id for task in observation.tasks if task.state.is_terminal),
+            baseline=baseline,
+            previously_ended_ids=frozenset(task.id for task in tasks if task.state.is_terminal),
+            watch=replace(watch, was_listening=is_listening(tasks)),
         ),
+        health,
         is_settled=is_settled,
-        is_working=(has_converged or is_running) and not (progress.warning or is_unstable),
-        is_running=is_running,
-        has_completed=has_converged and not has_live_task and service.spec.schedule is None,
-        has_stopped=has_failed and not has_live_task,
-        has_unfinished_update=(is_updating or is_paused) and not _was_only_restarted(service),
-        was_rolled_back=service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED),
+        is_working=is_settled
+        or (bool(exempt) and health.serving > 0 and health.reason != HealthReason.PORT_NOT_SERVED),
+        has_stopped=has_ended and not any(task.is_live for task in tasks),
+        has_unfinished_update=is_unfinished and not _was_only_restarted(service),
+        was_rolled_back=update.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED),
     )
 
 
@@ -85,12 +105,12 @@ def were_rolled_back(
     )
 
 
-def _has_just_restarted(service: Service, observation: Observation, now: float) -> bool:
-    """Whether a task runs, but replaces a failed one and has not yet outlasted the monitor period."""
-    tasks = [task for task in observation.tasks if task.spec_version == service.spec_version]
-    since = now - current_update_config(service).monitor_seconds
-    is_young = any(task.state is TaskState.RUNNING and task.status.timestamp > since for task in tasks)
-    return is_young and any(task.state.is_failure for task in tasks)
+def _has_worked(task: Task) -> bool:
+    """Whether an earlier task ran until it was told to stop, or for long before it exited."""
+    if task.is_live or not task.status.running_at:
+        return False
+    has_exited = task.state in (TaskState.FAILED, TaskState.COMPLETE)
+    return not has_exited or task.status.timestamp - task.status.running_at >= STABLE_SECONDS
 
 
 def _was_only_restarted(service: Service) -> bool:

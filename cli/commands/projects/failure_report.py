@@ -67,7 +67,7 @@ def service_states_text(stack: DeployedStack, *, failed: str) -> str:
             text = "has failed" if state.has_stopped else f"is failing ({row.running}/{row.desired} running)"
         elif hold is not None and hold.why:
             text = "has not started: it waits for its dependencies"
-        elif state.is_settled and not row.running and (row.desired or row.completed):
+        elif state.has_completed:
             text = "has completed"
         else:
             text = f"has {row.running}/{row.desired} running"

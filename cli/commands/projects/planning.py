@@ -29,7 +29,7 @@ from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.previews import with_free_ports, with_own_names
 from pyswarm.cli.projects.selection import build_name_of, named_services, reachable, with_dependencies
 from pyswarm.cli.projects.service_state import ServiceState, state_of
-from pyswarm.cli.projects.steps import outdated_steps
+from pyswarm.cli.projects.steps import awaited_steps, outdated_steps
 from pyswarm.cli.projects.summary import BuildSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.takeover import (
     check_renamed,
@@ -101,8 +101,12 @@ class ProjectPlan:
 
 async def read_stack(client: ControlClient, name: str) -> DeployedStack:
     rows, tasks = await asyncio.gather(client.services(stack=name), client.tasks(stack=name))
-    observations, now = observations_of(rows, tasks), SYSTEM_CLOCK.now()
-    return DeployedStack(rows, tasks, {row.spec.name: state_of(observations[row.service.id], now=now) for row in rows})
+    observations = observations_of(rows, tasks, now=SYSTEM_CLOCK.now())
+    steps = awaited_steps([row.spec for row in rows])
+    states = {
+        row.spec.name: state_of(observations[row.service.id], must_complete=row.spec.name in steps) for row in rows
+    }
+    return DeployedStack(rows, tasks, states)
 
 
 async def plan_project(settings: Settings, client: ControlClient, project: Project, options: UpOptions) -> ProjectPlan:

@@ -5,8 +5,9 @@ conditional on the stack's version, so that two commands at once neither merge t
 """
 
 import asyncio
+import math
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Final, Literal
 
@@ -23,21 +24,21 @@ from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import explaining_refusals
 from pyswarm.cli.progress.convergence import Convergence, Goal, ServiceProgress, rollback_advice
-from pyswarm.cli.progress.follow import follow, observe
+from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.images import build_images, with_images
-from pyswarm.cli.projects.service_state import ServiceState, should_undo, were_rolled_back
+from pyswarm.cli.projects.selection import with_dependencies
+from pyswarm.cli.projects.service_state import THOROUGH, ServiceState, should_undo, were_rolled_back
 from pyswarm.cli.projects.steps import awaited_steps, stages_of
 from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.dedicated_task import run_together
-from pyswarm.common.printable import escape_line
-from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, port_problem
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
 from pyswarm.proto.model.spec import images_of
 
-_POLL_SECONDS: Final = 0.5
+_TIMEOUT_MARGIN_SECONDS: Final = 2.0
+"""A watch ends this long before `--wait-timeout`, because a task that is only being watched has not failed."""
 
 
 class Failure(Struct, frozen=True):
@@ -72,6 +73,9 @@ class Rollout:
         self._steps = awaited_steps(plan.deploy.services)
         self._is_recorded = False
         self._deadline: float | None = None
+        self._goals: dict[str, Goal] = {}
+        self._undoable: set[str] = set()
+        self._warnings: list[str] = []
 
     async def run(self) -> Outcome:
         """Raises SwarmError if nothing was deployed, or if the connection is lost."""
@@ -87,17 +91,18 @@ class Rollout:
         if self._options.wait_seconds:
             self._deadline = SYSTEM_CLOCK.monotonic() + self._options.wait_seconds
         changed = {service.name for service in self._plan.summary.services if service.action != "unchanged"}
-        unfinished = {name for name, state in deployed.states.items() if not self._is_done(name, state)}
+        unfinished = {name for name, state in deployed.states.items() if not state.is_settled}
         steps = self._steps | {name for name, state in deployed.states.items() if state.has_completed}
         stages = stages_of(deploy, steps=steps, changed=changed, unfinished=unfinished, existing=deployed.states)
-        for stage in stages:
-            changes = await self._apply(stage)
-            if stage is stages[-1] and not self._options.wait:
+        for number, stage in enumerate(stages, start=1):
+            current = deployed if number == 1 else await read_stack(self._client, self._stack)
+            self._add_goals(await self._apply(stage), first=deployed.states, current=current.states)
+            if number == len(stages) and not self._options.wait:
                 return Outcome("submitted")
+            deferred = stage.retained_services - deploy.retained_services
             with continues_in_background():
-                if (outcome := await self._verify(changes, deployed.states)) is not None:
+                if (outcome := await self._verify(deferred, stages_left=len(stages) - number)) is not None:
                     return outcome
-            deployed = await read_stack(self._client, self._stack) if stage is not stages[-1] else deployed
         await self._check_not_replaced(deploy)
         await drop_used_seeds(self._client, replace(deploy, unchanged_since=self._version), self._plan.data_volumes)
         return Outcome("deployed")
@@ -147,109 +152,83 @@ class Rollout:
         echo_warnings(warning for warning in result.warnings if warning not in self._plan.summary.warnings)
         return result.changes
 
-    async def _verify(self, changes: Sequence[StackChange], states: Mapping[str, ServiceState]) -> Outcome | None:
-        """Wait for the services, and return None if all are up. `states` are from before the changes."""
-        undoing: list[Goal] = []
-        others: list[Goal] = []
+    def _add_goals(
+        self, changes: Sequence[StackChange], *, first: Mapping[str, ServiceState], current: Mapping[str, ServiceState]
+    ) -> None:
+        """Note the services to wait for. The states are from before the `first` stage and before the `current` one."""
         updated = {item.name for item in self._plan.summary.services if item.action == "update" and item.replaces_tasks}
         for change in changes:
-            state, is_changed = states.get(change.name), change.action != "unchanged"
-            if (
-                change.kind != "service"
-                or change.action == "removed"
-                or (state and not is_changed and self._is_done(change.name, state))
-            ):
+            state, is_changed = first.get(change.name), change.action != "unchanged"
+            if change.kind != "service" or change.action == "removed" or change.name in self._goals:
                 continue
-            undoes = should_undo(
-                state, is_changed=is_changed, is_recorded=self._is_recorded, has_new_tasks=change.name in updated
-            )
-            goals = undoing if undoes and self._plan.deployed.rows else others
-            goals.append(state.goal if state else Goal(change.id, change.name))
+            if state is None or is_changed or not state.is_settled:
+                self._goals[change.name] = self._goal_of(change.id, change.name, current)
+                if self._plan.deployed.rows and should_undo(
+                    state, is_changed=is_changed, is_recorded=self._is_recorded, has_new_tasks=change.name in updated
+                ):
+                    self._undoable.add(change.name)
+
+    def _goal_of(self, id: str, name: str, states: Mapping[str, ServiceState]) -> Goal:
+        goal = states[name].goal if name in states else Goal(id, name, watch=THOROUGH)
+        return replace(goal, must_complete=name in self._steps)
+
+    async def _verify(self, deferred: Collection[str], *, stages_left: int) -> Outcome | None:
+        """Wait for the services of the stages so far, and return None if all are up. `deferred` come later."""
+        # A long watch must not delay a stage that does not need the service. All are watched again with the last stage.
+        needed = with_dependencies(self._plan.deploy.services, deferred) if stages_left else self._goals
+        ends_at = self._watch_ends_at(stages_left)
+        goals = [self._limited(goal, ends_at if goal.name in needed else -math.inf) for goal in self._goals.values()]
+        self._warnings.clear()
         # A service that was already broken must not end the wait for those that may need undoing.
-        for goals in (undoing, others):
-            if goals and (failure := await self._wait(goals, deadline=self._deadline)) is not None:
-                await echo_last_output(self._client, failure.goal)
-                if goals is undoing:
-                    return await self._undo(failure)
-                return await self._failed(failure, "The services stay as they are now:")
-        return None
+        failure = await self._wait([goal for goal in goals if goal.name in self._undoable], self._deadline)
+        failure = failure or await self._wait(
+            [goal for goal in goals if goal.name not in self._undoable], self._deadline
+        )
+        if failure is None and not stages_left:
+            # The deploy may have broken a service that it has not changed, or one may have failed meanwhile.
+            states = (await read_stack(self._client, self._stack)).states
+            names = [spec.name for spec in self._plan.specs if spec.name in states and not states[spec.name].is_settled]
+            goals = [self._limited(self._goals.get(name, states[name].goal), ends_at) for name in names]
+            failure = await self._wait(goals, self._deadline)
+            echo_warnings(dict.fromkeys(self._warnings))
+        if failure is None:
+            return None
+        if failure.goal.name in self._undoable:
+            return await self._undo(failure)
+        return await self._failed(failure, "The services stay as they are now:")
 
-    def _is_done(self, name: str, state: ServiceState) -> bool:
-        return state.is_settled and not (name in self._steps and state.is_running)
+    def _watch_ends_at(self, stages_left: int) -> float:
+        """Share what is left of `--wait-timeout` between this stage and the later ones."""
+        if self._deadline is None:
+            return math.inf
+        now = SYSTEM_CLOCK.monotonic()
+        return now + (self._deadline - now) / (stages_left + 1) - _TIMEOUT_MARGIN_SECONDS
 
-    async def _wait(self, goals: Sequence[Goal], *, deadline: float | None) -> Failure | None:
+    def _limited(self, goal: Goal, ends_at: float) -> Goal:
+        return replace(goal, watch=replace(goal.watch, ends_at=ends_at), has_timeout=self._deadline is not None)
+
+    async def _wait(self, goals: Sequence[Goal], deadline: float | None) -> Failure | None:
+        """Return None if all come up. Otherwise, also print the last output of the one that has failed."""
+        if not goals:
+            return None
         reporter = _RecordingReporter(is_quiet=self._options.quiet)
         try:
             async with asyncio.timeout(None if deadline is None else deadline - SYSTEM_CLOCK.monotonic()):
-                while True:
-                    # The only warning about a converged service is that it does not serve its ports.
-                    if await follow(self._client, goals, reporter, stack=self._stack):
-                        if (failure := await self._wait_for_ports(goals, deadline)) is not None:
-                            return failure
-                    elif not await self._wait_for_steps(goals):
-                        return None
+                self._warnings += await follow(self._client, goals, reporter, stack=self._stack)
+            return None
         except TimeoutError:
-            progress = reporter.first(Convergence.WORKING)
-            fallback = next((goal for goal in goals if goal.name in self._steps), goals[0])
+            progress = reporter.first(Convergence.WORKING) or ServiceProgress(goals[0].name, 0, 0)
             reason = f"it was not up within {self._options.wait_seconds:g} s"
-            causes = (progress.note, *(slot.wait or slot.error for slot in progress.slots)) if progress else ()
-            if cause := next(filter(None, causes), ""):
+            if cause := next(filter(None, (progress.note, *(slot.wait or slot.error for slot in progress.slots))), ""):
                 reason += f": {cause}"
-            goal = next((goal for goal in goals if progress and goal.name == progress.name), fallback)
-            return Failure(goal, reason, "If it only needs more time, raise --wait-timeout.")
+            remedy = f"{progress.remedy} If it only needs more time, raise --wait-timeout.".lstrip()
         except FailedPrecondition:
-            if (progress := reporter.first(Convergence.FAILED)) is None:
+            if (failed := reporter.first(Convergence.FAILED)) is None:
                 raise
-            return Failure(next(goal for goal in goals if goal.name == progress.name), progress.note, progress.remedy)
-
-    async def _wait_for_steps(self, goals: Sequence[Goal]) -> bool:
-        """Wait until the running tasks of one-time steps end, and return whether a result is still to be checked.
-
-        A step that runs longer than its monitor period has converged, but not completed.
-        """
-        steps = [goal for goal in goals if goal.name in self._steps]
-
-        async def unfinished_tasks() -> dict[str, str]:
-            observations = await observe(self._client, steps, self._stack) if steps else {}
-            return {
-                task.id: goal.name
-                for goal in steps
-                if (service := observations[goal.service_id].service) is not None and service.spec.schedule is None
-                for task in observations[goal.service_id].tasks
-                if task.is_live and task.is_wanted
-            }
-
-        tasks = await unfinished_tasks()
-        for name in () if self._options.quiet else sorted(set(tasks.values())):
-            click.echo(f"{name}: waiting for it to complete")
-        remaining = tasks
-        while tasks and tasks.keys() <= remaining.keys():
-            await asyncio.sleep(_POLL_SECONDS)
-            remaining = await unfinished_tasks()
-        return bool(tasks)
-
-    async def _wait_for_ports(self, goals: Sequence[Goal], deadline: float | None) -> Failure | None:
-        """Give programs that start slowly time to open their ports."""
-        # Ending just before the deadline gives the more precise reason.
-        give_up_at = SYSTEM_CLOCK.monotonic() + PORT_WAIT_SECONDS if deadline is None else deadline - 1.0
-        reported = set[str]()
-        while True:
-            observations = await observe(self._client, goals, self._stack)
-            problems = [
-                (goal, problem)
-                for goal in goals
-                if (service := observations[goal.service_id].service) is not None
-                and (problem := port_problem(service, observations[goal.service_id].tasks))
-            ]
-            if not problems:
-                return None
-            goal, problem = problems[0]
-            if SYSTEM_CLOCK.monotonic() >= give_up_at:
-                return Failure(goal, problem.cause, f"{problem.remedy} `--wait-timeout SECONDS` waits longer.")
-            if goal.name not in reported and not self._options.quiet:
-                click.echo(escape_line(f"{goal.name}: waiting for its port: {problem.cause}"))
-            reported.add(goal.name)
-            await asyncio.sleep(_POLL_SECONDS)
+            progress, reason, remedy = failed, failed.note, failed.remedy
+        goal = next(goal for goal in goals if goal.name == progress.name)
+        await echo_last_output(self._client, goal)
+        return Failure(goal, reason, remedy)
 
     async def _undo(self, failure: Failure) -> Outcome:
         states = (await read_stack(self._client, self._stack)).states
@@ -263,11 +242,11 @@ class Rollout:
         # A rollback would now return to the version that has failed.
         failure = replace(failure, remedy=failure.remedy.removesuffix(rollback_advice(failure.goal.name)).rstrip())
         goals = [
-            states[change.name].goal if change.name in states else Goal(change.id, change.name)
+            self._goal_of(change.id, change.name, states)
             for change in changes
             if change.kind == "service" and change.action in ("created", "updated")
         ]
-        if goals and (second := await self._wait(goals, deadline=None)) is not None:
+        if (second := await self._wait(goals, None)) is not None:
             state = f"The previous version was restored, but {second.goal.name} fails in it too ({second.reason}):"
             return await self._failed(failure, state)
         state = f"All services of stack {self._stack} run their previous version. Their data was not changed back."

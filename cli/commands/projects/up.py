@@ -30,6 +30,7 @@ from pyswarm.cli.commands.projects.written_files import (
 )
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.progress.convergence import FAILING_STATES, failing_warning
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import Upload
 from pyswarm.cli.projects.summary import Summary
@@ -227,8 +228,13 @@ async def _finish(
             overview = await wait_until_served(client, names, timeout_seconds=timeout_seconds, quiet=options.quiet)
         except FailedPrecondition as error:
             return _Result(plan.summary, "failed", error=error)
+    # These are services that the command has left out, and scheduled jobs whose last run has failed.
+    failing = {name: state.health for name, state in deployed.states.items() if state.health.state in FAILING_STATES}
+    if failing and options.wait:
+        echo_warnings(failing_warning(name, health) for name, health in failing.items())
     if status != "unchanged":
-        click.echo(f"Stack {plan.summary.stack} is {'up' if options.wait else 'being deployed'}.")
+        result = "deployed, but not all its services work" if failing else "up"
+        click.echo(f"Stack {plan.summary.stack} is {result if options.wait else 'being deployed'}.")
     for endpoint in (*endpoints, *routes) if overview is None else endpoints:
         click.echo(escape_line(str(endpoint)))
     if overview is not None:

@@ -48,6 +48,11 @@ def failed(slot: int, count: int, **of_task: Any) -> list[Task]:
     ]
 
 
+def replacement(slot: int, **of_task: Any) -> Task:
+    """The orchestrator creates it together with the end of a failed task, unless the restart policy gives up."""
+    return a_task(f"r{slot}", slot=slot, state=TaskState.READY, desired=TaskState.READY, **of_task)
+
+
 def test_a_service_converges_once_all_its_tasks_ran_for_the_monitor_period() -> None:
     web = a_service("web", replicas=2)
     first = evaluate_at(web, *running(1), now=10)
@@ -88,7 +93,7 @@ def test_spec_violations_are_reported_when_no_task_was_replaced() -> None:
 def test_a_task_failure_restarts_the_monitor_period() -> None:
     web = a_service("web", replicas=2)
     stable = evaluate_at(web, *running(1, 2), now=10)
-    broken = evaluate_at(web, *running(1), *failed(2, 1), now=12, timers=stable.timers)
+    broken = evaluate_at(web, *running(1), *failed(2, 1), replacement(2), now=12, timers=stable.timers)
     assert broken.timers == Timers()
     assert evaluate_at(web, *running(1, 2), now=16, timers=broken.timers).progress.outcome is Convergence.WORKING
 
@@ -130,7 +135,8 @@ def test_a_completed_task_that_is_not_restarted_counts_as_converged() -> None:
 )
 def test_tasks_that_keep_failing_end_the_wait(restart: RestartPolicy, failures: int, gives_up: bool) -> None:
     web = a_service("web", restart=restart)
-    verdict = evaluate_at(web, *running(1), *failed(2, failures, err="boom"))
+    is_restarted = restart.condition is not RestartCondition.NONE and failures <= (restart.max_attempts or failures)
+    verdict = evaluate_at(web, *running(1), *failed(2, failures, err="boom"), *[replacement(2)] * is_restarted)
     assert (verdict.progress.outcome is Convergence.FAILED) == gives_up
     if gives_up:
         assert verdict.progress.note.startswith("task web.2 failed ")
@@ -158,6 +164,7 @@ def test_crashes_are_tolerated_only_while_tasks_are_restarted(state, policy, out
     web = a_service("web")
     web = replace(web, spec=replace(web.spec, task_template=replace(web.spec.task_template, restart_policy=policy)))
     ended = [replace(task, status=replace(task.status, state=state)) for task in failed(1, 4)]
+    ended += [replacement(1)] * (policy == RestartPolicy())
     goal = replace(GOAL, tolerates_crashes=True)
     assert evaluate_at(web, *ended, desired=1, goal=goal).progress.outcome is outcome
 
@@ -168,7 +175,10 @@ def test_earlier_failures_and_those_of_an_older_version_do_not_count() -> None:
     assert evaluate_at(web, *old, desired=1).progress.outcome is Convergence.WORKING
     before = failed(1, 3, service=web)
     goal = Goal("web", "web", previously_ended_ids=frozenset(task.id for task in before))
-    assert evaluate_at(web, *before, desired=1, goal=goal).progress.outcome is Convergence.WORKING
+    assert (
+        evaluate_at(web, *before, replacement(1, service=web), desired=1, goal=goal).progress.outcome
+        is Convergence.WORKING
+    )
 
 
 def test_failures_before_the_request_are_not_reported() -> None:

@@ -61,12 +61,12 @@ def test_create_detached_does_not_wait(pyswarm: Any, cluster: Any) -> None:
 
 
 def test_create_reports_why_tasks_keep_failing(pyswarm: Any, cluster: Any) -> None:
-    cluster.on_write = [
+    cluster.on_write = [task_becomes(1, TaskState.READY, name="task9", desired=384)] + [
         task_becomes(1, TaskState.REJECTED, name=f"task{n}", err="No such image: web:1", desired=640) for n in range(3)
     ]
     result = pyswarm.run(*CREATE, "web:1")
     assert result.status == 1
-    assert result.out == "service-web\nweb: 0/1 running\n"
+    assert result.out == "service-web\nweb: 0/1 running\nweb.1: No such image: web:1\n"
     assert result.err == (
         "Error: task web.1 failed 3 times: No such image: web:1\n"
         "See `pyswarm service ps --no-trunc web` and `pyswarm service logs web`.\n"

@@ -12,7 +12,7 @@ from pyswarm.proto.model.states import TaskState, UpdateState
 def state(update: UpdateState) -> ServiceState:
     previous = a_service_spec("web", image="registry.lab/web:0")
     service = replace(a_service("web"), update_status=UpdateStatus(update), previous_spec=previous)
-    return state_of(Observation(service, 1, (a_task(state=TaskState.RUNNING),)), now=1e9)
+    return state_of(Observation(service, 1, (a_task(state=TaskState.RUNNING),), assessed_at=1e9))
 
 
 def test_only_the_rollback_of_an_update_that_was_under_way_counts():

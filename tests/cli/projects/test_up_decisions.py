@@ -99,14 +99,15 @@ def state(task_state, update=UpdateState.UNSET, *, previous_image="registry.lab/
     service = a_service("web", **of_spec)
     previous = a_service_spec("web", image=previous_image) if previous_image else service.spec
     service = replace(service, update_status=UpdateStatus(update), previous_spec=previous)
-    return state_of(Observation(service, 1, (a_task(state=task_state),)), now=1e9)
+    task = a_task(state=task_state, desired=TaskState.SHUTDOWN if task_state.is_terminal else TaskState.RUNNING)
+    return state_of(Observation(service, 1, (task,), assessed_at=1e9))
 
 
 def test_a_failed_step_has_stopped_and_a_completed_one_is_settled():
     once = RestartPolicy(condition=RestartCondition.NONE)
     failed, completed = state(TaskState.FAILED, restart=once), state(TaskState.COMPLETE, restart=once)
     assert (failed.has_stopped, failed.is_settled) == (True, False)
-    assert not completed.has_stopped
+    assert (completed.has_stopped, completed.is_settled, completed.has_completed) == (False, True, True)
 
 
 @pytest.mark.parametrize(

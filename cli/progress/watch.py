@@ -1,0 +1,94 @@
+"""Decide how long a command watches a running task before it reports success (pure).
+
+The managers' assessment says whether a service serves now. A program without a health check counts as running from its
+first instruction, though, and may still crash while it loads. docs/decisions/229-deploy-checks.md has the reasons for
+these times.
+"""
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import Struct
+
+from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.spec import UpdateConfig
+from pyswarm.proto.model.states import UpdateState
+
+CHECKED_SECONDS: Final = 1.0
+"""After a check has passed, so that all nodes have the task in their load balancers."""
+
+LISTENING_SECONDS: Final = 4.0
+"""After a task has begun to listen. Servers such as gunicorn do that before they load the application."""
+
+UNCHECKED_SECONDS: Final = 30.0
+"""For a task that has no check and is not seen to listen."""
+
+_DEFAULT_MONITOR_SECONDS: Final = UpdateConfig().monitor_seconds
+
+
+class Watch(Struct, frozen=True):
+    """A command's patience with one service.
+
+    `up` is `is_thorough`: it succeeds only if the service serves, and waits as long as the evidence requires. Other
+    commands wait for the monitor period, as Docker's do, and warn of what is still wrong. If the service
+    `was_listening` before the request, every command waits for its new tasks to listen.
+
+    `exempt_ids` are tasks that need no watching. At the monotonic time `ends_at`, only the monitor period still counts.
+    """
+
+    is_thorough: bool = False
+    was_listening: bool = False
+    exempt_ids: frozenset[str] = frozenset()
+    ends_at: float = math.inf
+
+
+def watched_until(service: Service, task: Task, watch: Watch, *, now: float = -math.inf) -> float:
+    """Return when a running task has passed, by the managers' clock. `now` is monotonic."""
+    started_at, monitor_seconds = task.status.running_at or task.status.timestamp, _monitor_seconds(service)
+    if is_checked(service, task):
+        is_default = watch.is_thorough and monitor_seconds == _DEFAULT_MONITOR_SECONDS
+        return started_at + (CHECKED_SECONDS if is_default else monitor_seconds)
+    monitored_until = started_at + monitor_seconds
+    if now >= watch.ends_at or not (watch.is_thorough or watch.was_listening):
+        return monitored_until
+    if is_listening([task]):
+        # A running task is written when its listeners change, which may also happen long after its start.
+        listening_at = min(task.updated_at, started_at + PORT_WAIT_SECONDS)
+        return max(monitored_until, listening_at + min(monitor_seconds, LISTENING_SECONDS))
+    if watch.was_listening:
+        return max(monitored_until, started_at + PORT_WAIT_SECONDS)
+    # A user who has shortened the monitor period wants a quick deploy.
+    is_shortened = monitor_seconds < _DEFAULT_MONITOR_SECONDS
+    return monitored_until if is_shortened else max(monitored_until, started_at + UNCHECKED_SECONDS)
+
+
+def is_checked(service: Service, task: Task) -> bool:
+    """Whether a running task has passed a check. Up to 0.4.0, neither agents nor managers report that."""
+    container = service.spec.task_template.container_spec
+    tests = (container.healthcheck.test, container.readiness.test)
+    return task.status.is_checked or any(test not in ((), ("NONE",)) for test in tests)
+
+
+def is_listening(tasks: Iterable[Task]) -> bool:
+    """Whether one of these live tasks has a TCP port that others can reach."""
+    return any(task.is_live and task.status.listeners and task.status.listeners.ports for task in tasks)
+
+
+def unchecked_warning(name: str, task: Task, watch: Watch) -> str:
+    """Describe a task that has outlasted its watch without a check or a port. The remedy is on a second line."""
+    if task.status.listeners is not None and task.status.listeners.loopback_ports:
+        ports = f"listens on {task.status.listeners.loopback_ports[0]} only on loopback"
+    else:
+        ports = "was not seen to listen on a TCP port"
+    unlike = ", unlike its earlier tasks" * watch.was_listening
+    return (
+        f"service {name} could not be checked: it runs, but has no health check and {ports}{unlike}\n"
+        "Add a health check. A deploy then knows whether it works, and waits no longer than it must."
+    )
+
+
+def _monitor_seconds(service: Service) -> float:
+    is_rollback = service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
+    return (service.spec.rollback_config if is_rollback else service.spec.update_config).monitor_seconds
