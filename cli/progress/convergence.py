@@ -457,6 +457,9 @@ def _task_failure(service: Service, observation: Observation, facts: Assessment,
     tolerates_crashes = goal.tolerates_crashes or current_update_config(service).failure_action is FailureAction.RETRY
     is_updated = _update_since_request(service, goal) is UpdateState.COMPLETED
     for slot in sorted(facts.slots, key=lambda slot: natural_key(slot_name(slot.task, observation))):
+        subject = f"task {goal.name}.{slot_name(slot.task, observation)}"
+        if slot.reason is HealthReason.EXITED and _should_have_kept_running(service, slot.task, goal):
+            return f"{subject} exited with status 0 and is not restarted, but the previous version was a server"
         exits = [task for task in slot.restarts.exits if task.spec_version == service.spec_version]
         is_given_up = slot.reason is HealthReason.GIVEN_UP and facts.health.missing
         if not is_given_up:
@@ -467,8 +470,15 @@ def _task_failure(service: Service, observation: Observation, facts: Assessment,
         if len(exits) >= limit and not is_ready(slot.task):
             times = f"{len(exits)} times" if len(exits) > 1 else "once and is not restarted"
             cause = exit_cause(exits[0]) or exits[0].status.message or f"it is {exits[0].state.name.lower()}"
-            return f"task {goal.name}.{slot_name(slot.task, observation)} failed {times}: {cause}"
+            return f"{subject} failed {times}: {cause}"
     return ""
+
+
+def _should_have_kept_running(service: Service, task: Task, goal: Goal) -> bool:
+    is_new = (
+        task.spec_version == service.spec_version and task.id not in goal.previously_ended_ids | goal.watch.exempt_ids
+    )
+    return is_new and goal.watch.was_listening and not goal.must_complete
 
 
 def _unplaced_reason(observation: Observation) -> str | None:

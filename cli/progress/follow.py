@@ -131,7 +131,7 @@ class _Follower:
         task_list = await self._client.tasks(service_ids=ids) if ids else TaskList((), {}, {}, {})
         # Managers up to 0.4.0 do not report their time. The newest write is a lower bound, and a close one in a deploy.
         now = SYSTEM_CLOCK.monotonic()
-        written_at = max((item.updated_at for item in (*task_list.tasks, *(row.service for row in rows))), default=0.0)
+        written_at = max([0.0, *(task.updated_at for task in task_list.tasks), *(r.service.updated_at for r in rows)])
         self._clock_offset = max(self._clock_offset, written_at - now)
         observations = observations_of(rows, task_list, now=now + self._clock_offset)
         return {goal.service_id: observations.get(goal.service_id, Observation(None)) for goal in self._goals}

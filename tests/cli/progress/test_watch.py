@@ -141,6 +141,19 @@ def test_an_update_whose_tasks_crash_after_the_monitor_period_fails(history: His
     assert progress.remedy.endswith("`pyswarm service rollback web`.")
 
 
+def test_a_server_whose_new_version_exits_with_0_has_failed_but_a_step_has_not() -> None:
+    service = a_service("web", spec_version=2, restart=RestartPolicy(RestartCondition.ON_FAILURE))
+
+    def history(now: float) -> list[Task]:
+        return [started(0) if now < 8 else ended(started(0), 8, TaskState.COMPLETE)]
+
+    was_listening = replace(UP, was_listening=True)
+    ended_at, progress = follow(history, was_listening, service, is_update=True)
+    assert (ended_at, progress.outcome, "exited with status 0" in progress.note) == (8, FAILED, True)
+    assert follow(history, UP, service, is_update=True)[1].outcome is CONVERGED
+    assert follow(history, was_listening, service, is_update=True, must_complete=True)[1].outcome is CONVERGED
+
+
 def test_one_crash_while_a_dependency_starts_is_no_failure() -> None:
     ended_at, progress = follow(crashes(after=10, times=1, listens_at=11), is_update=True)
     assert (ended_at, progress.outcome, progress.warning) == (30, CONVERGED, "")
