@@ -2,7 +2,9 @@
 
 import re
 import subprocess
+import sys
 
+import pytest
 from lib.source import ROOT
 
 
@@ -24,3 +26,9 @@ def test_every_target_that_the_docs_name_exists():
     scripts = {"bench-" + script.stem.replace("_", "-") for script in (ROOT / "tests/bench").glob("*.py")}
     assert benchmarks - scripts == set()
     make("--dry-run", *(named - benchmarks))
+
+
+@pytest.mark.long
+def test_no_benchmark_hides_a_package_from_the_benchmark_of_up():
+    done = subprocess.run([sys.executable, ROOT / "tests/bench/up.py", "--help"], capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr.decode()

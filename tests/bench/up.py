@@ -1,6 +1,6 @@
 """Benchmark `pyswarm up` against `docker compose up`: after an edit of one source file, and with nothing changed.
 
-    python tests/bench/up.py [--rounds 7] [--compose 28|29]
+    python tests/bench/up.py [--rounds 7] [--compose 28|29] [--health-check]
 
 Each tool has a lab host, and runs there against the local socket: a cluster of one node, or Debian's dockerd with
 BuildKit. Both get the same project, without any setting for either: a Python web service, built from a layer of
@@ -53,6 +53,8 @@ _PYTHON = Path("/usr/bin/python3").resolve()
 PYTHON_IMAGE = ImageRecipe(
     packages=(f"{_PYTHON.name}-minimal", f"lib{_PYTHON.name}-minimal", f"lib{_PYTHON.name}-stdlib")
 )
+
+HEALTHCHECK = f"HEALTHCHECK --interval=500ms --start-period=30s CMD nc 127.0.0.1 {PORT} < /dev/null\n"
 
 PROJECT = {
     "compose.yaml": f"""\
@@ -218,8 +220,8 @@ def boot_compose(lab: Lab, name: str, docker: Path) -> Tool:
     return Tool("compose", host, (*command, "compose", "up", "-d"), ("--build",))
 
 
-def deploy(lab: Lab, tool: Tool) -> None:
-    write_files(tool.folder, PROJECT)
+def deploy(lab: Lab, tool: Tool, *, has_health_check: bool) -> None:
+    write_files(tool.folder, PROJECT | {"Dockerfile": PROJECT["Dockerfile"] + HEALTHCHECK * has_health_check})
     tool.run(*tool.build_flags)
     client = Client(lab, tool.host)
     with client.requesting():
@@ -300,6 +302,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=7, help="edits; unchanged runs are three times as many (7)")
     parser.add_argument("--compose", choices=("28", "29"), default="29", help="the generation of Docker's clients (29)")
+    parser.add_argument("--health-check", action="store_true", help="give the web service's image a HEALTHCHECK")
     options = parser.parse_args()
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
@@ -312,7 +315,7 @@ def main() -> None:
         push_to_lab(lab, debian_image(POSTGRES), "postgres:1")
         tools = boot_pyswarm(lab, "m1"), boot_compose(lab, "m2", clients.PROGRAMS[options.compose])
         for tool in tools:
-            deploy(lab, tool)
+            deploy(lab, tool, has_health_check=options.health_check)
         figures = measure_edits(lab, *tools, options.rounds) | measure_unchanged(*tools, 3 * options.rounds)
     print(json.dumps(figures))
 
