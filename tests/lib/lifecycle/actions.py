@@ -38,10 +38,11 @@ class Turn:
 Action = Callable[[Turn], Outcome | None]
 
 _BROKEN_VERSIONS = (
-    {"environment": {"LISTEN": "127.0.0.1:8000"}},
-    {"environment": {"LISTEN": "no address"}},
-    {"entrypoint": ["/missing"]},
-    {"healthcheck": {"test": "false", "interval": "1s", "retries": 1}},
+    ("proxy", {"environment": {"LISTEN": "127.0.0.1:8000"}}),
+    ("web", {"environment": {"FAULT": "import"}}),
+    ("web", {"environment": {"FAULT": "worker"}}),
+    ("web", {"entrypoint": ["/missing"]}),
+    ("web", {"healthcheck": {"test": "false", "interval": "1s", "retries": 1}}),
 )
 
 
@@ -56,7 +57,8 @@ def deploy(turn: Turn) -> Outcome:
 def deploy_broken(turn: Turn) -> Outcome | None:
     """The user deploys a good version afterwards, so that a later rollback may return to the broken one."""
     policy = {"failure_action": turn.random.choice(("pause", "rollback"))}
-    outcome = turn.world.deploy(turn.actor, web={**turn.random.choice(_BROKEN_VERSIONS), "update_config": policy})
+    service, keys = turn.random.choice(_BROKEN_VERSIONS)
+    outcome = turn.world.deploy(turn.actor, changes={service: {**keys, "update_config": policy}})
     if outcome.is_plain_success:
         turn.world.check_success(outcome)
         raise Violation("a broken version was deployed with success")

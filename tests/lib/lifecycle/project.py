@@ -1,4 +1,4 @@
-"""The shop as a Compose project: `web` is built, both services have a shipped file, and the database is in `./data`."""
+"""The shop as a project: `web` and `migrate` are built, `web` and `db` ship a file, and the data is in `./data`."""
 
 import json
 import shutil
@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from lib.lifecycle.site import STACK, WEB_COMMAND, stack_of
+from lib.awkward_app import PROGRAM
+from lib.lifecycle.site import STACK, stack_of
 from lib.postgres import DATA
 
 PROJECT = "project"
@@ -16,7 +17,7 @@ DATA_VOLUME = f"{STACK}_dir.data"
 ORIGIN_FILE, FIRST_ORIGIN = "origin.txt", "the first checkout"
 """A file in `./data`, and the text that it must keep in the cluster."""
 
-START_SCRIPT = f'VERSION="$(cat /app/version.txt) $(cat /page.txt)" exec {" ".join(WEB_COMMAND)}\n'
+START_SCRIPT = f'VERSION="$(cat /app/version.txt) $(cat /page.txt)" exec {" ".join(PROGRAM)} web\n'
 
 UP_OPTIONS = {"--prune": "--remove-orphans", "--detach": "--no-wait"}
 """What options of `stack deploy` are called in `up`."""
@@ -35,11 +36,11 @@ class Checkout:
         self.replace_data({ORIGIN_FILE: FIRST_ORIGIN})
 
     def write(
-        self, *, version: str, web: Mapping[str, Any], files: Mapping[str, str], admin_options: Mapping[str, Any]
+        self, *, version: str, changes: Mapping[str, Any], files: Mapping[str, str], admin_options: Mapping[str, Any]
     ) -> None:
-        """`web` replaces keys of the web service, and `files` replaces files, until the next call."""
+        """`changes` replaces keys of services, and `files` replaces files, until the next call."""
         regular_files = {
-            "compose.yaml": json.dumps(self._compose(web, admin_options)),
+            "compose.yaml": json.dumps(self._compose(changes, admin_options)),
             "Dockerfile": f"FROM {self._image}\nCOPY app /app\n",
             "app/start.sh": START_SCRIPT,
             "app/version.txt": version,
@@ -54,19 +55,25 @@ class Checkout:
             shutil.rmtree(data)
         write_files(data, files)
 
-    def _compose(self, web: Mapping[str, Any], admin_options: Mapping[str, Any]) -> dict[str, Any]:
+    def _compose(self, changes: Mapping[str, Any], admin_options: Mapping[str, Any]) -> dict[str, Any]:
         web = {
             "entrypoint": ["sh", "/app/start.sh"],
             "volumes": ["./page.txt:/page.txt:ro"],
-            **web,
+            **changes.get("web", {}),
         }
         domain = "${COMPOSE_PROJECT_NAME}.test"
         stack = stack_of(
-            self._image, "local", self._key_file, version="", web=web, admin_options=admin_options, domain=domain
+            self._image,
+            "local",
+            self._key_file,
+            version="",
+            changes={**changes, "web": web},
+            admin_options=admin_options,
+            domain=domain,
         )
         services = stack["services"]
-        del stack["volumes"], services["web"]["image"]
-        services["web"]["build"] = "."
+        del stack["volumes"], services["web"]["image"], services["migrate"]["image"]
+        services["web"]["build"] = services["migrate"]["build"] = "."
         services["db"]["volumes"] = [f"./data:{DATA}", "./db.conf:/db.conf:ro"]
         return stack
 

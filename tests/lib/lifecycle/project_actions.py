@@ -6,7 +6,7 @@ from typing import Any
 from lib.lifecycle import actions, outages, route_actions
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.ledger import Ledger
-from lib.lifecycle.project import FIRST_ORIGIN, ORIGIN_FILE, START_SCRIPT
+from lib.lifecycle.project import FIRST_ORIGIN, ORIGIN_FILE
 from lib.lifecycle.site import DATABASE, STACK, WEB, Site
 from lib.lifecycle.terminal import Outcome, Violation
 from lib.lifecycle.world import PREVIEW
@@ -16,11 +16,13 @@ _PREVIEW_ROW = 10**9
 
 _BROKEN_VERSIONS: tuple[Mapping[str, Any], ...] = (
     {"files": {"app/start.sh": "echo cannot start; exit 3\n"}},
-    {"files": {"app/start.sh": f"exit 0; {START_SCRIPT}"}},
+    {"changes": {"proxy": {"entrypoint": ["true"]}}},
     {"files": {"Dockerfile": "FROM scratch\nCOPY missing /\n"}},
-    {"web": {"environment": {"LISTEN": "127.0.0.1:8000"}, "update_config": {"failure_action": "pause"}}},
-    {"web": {"entrypoint": ["/missing"]}},
-    {"web": {"healthcheck": {"test": "false", "interval": "1s", "retries": 1}}},
+    {"changes": {"web": {"entrypoint": ["/missing"]}}},
+    {"changes": {"web": {"healthcheck": {"test": "false", "interval": "1s", "retries": 1}}}},
+    {"changes": {"web": {"environment": {"FAULT": "import"}}}},
+    {"changes": {"proxy": {"environment": {"LISTEN": "127.0.0.1:8000"}, "update_config": {"failure_action": "pause"}}}},
+    {"changes": {"web": {"environment": {"FAULT": "worker"}}}},
 )
 
 _OTHER_DATA: tuple[Mapping[str, str], ...] = (

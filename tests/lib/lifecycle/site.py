@@ -1,28 +1,20 @@
-"""The stack `shop`, PostgreSQL behind a routed web application, and a client that keeps writing rows to it."""
+"""The stack `shop`, which is the awkward application behind a route, and a client that keeps writing rows to it."""
 
 import http.client
 import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any
 
+from lib.awkward_app import PORT, awkward_stack
 from lib.lifecycle.ledger import Ledger
-from lib.postgres import DATA, POSTGRES
-from lib.route_lab import ECHO, RouteClient
+from lib.route_lab import RouteClient
 
 STACK, WEB, DATABASE, VOLUME, SECRET, DOMAIN = "shop", "shop_web", "shop_db", "shop_data", "shop_key", "shop.test"
-ADMIN_PATH, USERS = "/admin", "users"
-
-IMAGE = replace(
-    POSTGRES,
-    packages=(*POSTGRES.packages, *ECHO.packages, ECHO.packages[1].replace("minimal", "stdlib")),
-    exclude=(*POSTGRES.exclude, *ECHO.exclude),
-    files=(*POSTGRES.files, ("/web_app.py", Path(__file__).with_name("web_app.py").read_text())),
-)
+PROXY, ADMIN_PATH, USERS = "shop_proxy", "/admin", "users"
 
 STORAGE = {
     "local": {},
@@ -30,8 +22,6 @@ STORAGE = {
     "standby": {"driver": "cluster", "driver_opts": {"standby": "10s"}},
 }
 """The definitions of the database's volume."""
-
-WEB_COMMAND = (ECHO.command[0], "-S", "/web_app.py")
 
 _WRITE_INTERVAL_SECONDS = 0.4
 
@@ -42,46 +32,30 @@ def stack_of(
     key_file: Path,
     *,
     version: str,
-    web: Mapping[str, Any],
+    changes: Mapping[str, Mapping[str, Any]],
     admin_options: Mapping[str, Any],
     domain: str = DOMAIN,
 ) -> dict[str, Any]:
-    """`web` replaces keys of the web service; its `environment` and `update_config` are merged.
+    """`changes` replaces keys of the services that it names; `environment` and `update_config` are merged.
 
     With `admin_options` there is a second route, whose users are in a file next to `key_file`.
     """
-    web = dict(web)
-    admin_routes = [{"host": domain, "path": ADMIN_PATH, "target": 8000, **admin_options}] if admin_options else []
-    updates = {"monitor": "1s", "progress_deadline": "30s"}
-    services = {
-        "db": {
-            "image": image,
-            "volumes": [f"data:{DATA}"],
-            "deploy": {
-                "placement": {"constraints": ["node.role==worker"]},
-                "restart_policy": {"delay": "1s"},
-                "update_config": updates,
-            },
-        },
-        "web": {
-            "image": image,
-            "entrypoint": WEB_COMMAND,
-            "environment": {"VERSION": version, "LISTEN": "0.0.0.0:8000", **web.pop("environment", {})},
-            "secrets": ["key"],
-            "ports": [f"{domain}:8000/https", *admin_routes],
-            "deploy": {
-                "replicas": 2,
-                "restart_policy": {"delay": "1s"},
-                "update_config": {**updates, **web.pop("update_config", {})},
-                "rollback_config": updates,
-            },
-            **web,
-        },
-    }
-    volumes, secrets = {"data": STORAGE[storage]}, {"key": {"file": str(key_file)}}
+    admin_routes = [{"host": domain, "path": ADMIN_PATH, "target": PORT, **admin_options}] if admin_options else []
+    stack = awkward_stack(image, key_file=key_file, ports=[f"{domain}:{PORT}/https", *admin_routes], version=version)
+    services, quick = stack["services"], {"monitor": "1s", "progress_deadline": "30s"}
+    restarts = {"restart_policy": {"delay": "1s"}}
+    services["db"]["deploy"] = {"placement": {"constraints": ["node.role==worker"]}, **restarts, "update_config": quick}
+    services["proxy"]["deploy"] = {"replicas": 2, **restarts, "update_config": quick, "rollback_config": quick}
+    services["web"]["deploy"] = {"replicas": 2, **restarts, "update_config": {"progress_deadline": "30s"}}
+    for name, keys in changes.items():
+        service, keys = services[name], dict(keys)
+        if update_config := keys.pop("update_config", None):
+            service["deploy"]["update_config"] = service["deploy"]["update_config"] | update_config
+        service.update(keys, environment=service.get("environment", {}) | keys.get("environment", {}))
+    stack["volumes"]["data"] = STORAGE[storage]
     if admin_options:
-        secrets[USERS] = {"file": str(key_file.with_name(USERS))}
-    return {"services": services, "volumes": volumes, "secrets": secrets}
+        stack["secrets"][USERS] = {"file": str(key_file.with_name(USERS))}
+    return stack
 
 
 class Site:

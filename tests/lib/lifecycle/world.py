@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any, TextIO
 
+from lib.awkward_app import IMAGE
 from lib.cluster import Cluster, records
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.lifecycle.admin_route import AdminRoute
@@ -14,7 +15,7 @@ from lib.lifecycle.ledger import Ledger, Source
 from lib.lifecycle.machines import Machines
 from lib.lifecycle.project import DATA_VOLUME, PROJECT, UP_OPTIONS, Checkout
 from lib.lifecycle.remedies import NODE, Chore, Remedy, remedies_in
-from lib.lifecycle.site import ADMIN_PATH, DATABASE, DOMAIN, IMAGE, STACK, USERS, VOLUME, WEB, Site, stack_of
+from lib.lifecycle.site import ADMIN_PATH, DATABASE, DOMAIN, PROXY, STACK, USERS, VOLUME, WEB, Site, stack_of
 from lib.lifecycle.terminal import MANAGER, Actor, Outcome, Terminal, Violation
 from lib.route_lab import RouteLab
 from lib.volume_lab import cluster_status
@@ -24,7 +25,7 @@ OPERATORS_OTHER_STACK = "tools"
 PREVIEW = f"{STACK}-preview"
 
 _START_SECONDS = 30.0
-"""How long the site may take to answer after a success: PostgreSQL starts, or recovers from a backup."""
+"""How long the site may be down after a success: PostgreSQL starts or recovers from a backup, and `web` starts."""
 
 _RECOVERY_SECONDS = 120.0
 
@@ -80,16 +81,25 @@ class World:
     # -- acting
 
     def deploy(
-        self, actor: Actor, *options: str, web: Mapping[str, Any] | None = None, files: Mapping[str, str] | None = None
+        self,
+        actor: Actor,
+        *options: str,
+        changes: Mapping[str, Any] | None = None,
+        files: Mapping[str, str] | None = None,
     ) -> Outcome:
-        """Run `stack deploy`, or `up` for a project. `web` and a project's `files` apply to this deploy only."""
+        """Run `stack deploy`, or `up` for a project. `changes` and a project's `files` apply to this deploy only."""
         version, admin_options = f"v{self.version}", self.admin_route.options
         if self.is_project:
-            self.checkout.write(version=version, web=web or {}, files=files or {}, admin_options=admin_options)
+            self.checkout.write(version=version, changes=changes or {}, files=files or {}, admin_options=admin_options)
             return self._up(actor, *(UP_OPTIONS.get(option, option) for option in options))
         file = json.dumps(
             stack_of(
-                self.image, self.storage, self.key_file, version=version, web=web or {}, admin_options=admin_options
+                self.image,
+                self.storage,
+                self.key_file,
+                version=version,
+                changes=changes or {},
+                admin_options=admin_options,
             )
         )
         return self.attempt(
@@ -103,7 +113,8 @@ class World:
         return outcome
 
     def specs(self) -> list[Any]:
-        return [service["Spec"] for service in json.loads(self.cluster.pyswarm("service", "inspect", DATABASE, WEB))]
+        services = json.loads(self.cluster.pyswarm("service", "inspect", DATABASE, WEB, PROXY))
+        return [service["Spec"] for service in services]
 
     def attempt(self, *arguments: str, actor: Actor = Actor.ADMIN, on: str = MANAGER, stdin: str = "") -> Outcome:
         """Run a command. If it fails, follow the first remedy that it printed."""
@@ -233,7 +244,7 @@ class World:
         while not self._check_rows(within_seconds=3):
             if time.monotonic() > deadline:
                 raise Violation(f"no remedy brought the site back: {self.site.last_failure}")
-            answers = chain(warnings, (self.terminal.run("why", service) for service in (DATABASE, WEB)))
+            answers = chain(warnings, (self.terminal.run("why", service) for service in (DATABASE, WEB, PROXY)))
             if any(map(self.follow_first_remedy, answers)):
                 warnings = []
 

@@ -1,0 +1,101 @@
+"""`up` reports success only if the awkward application works."""
+
+import json
+import re
+import time
+from typing import Any
+
+import pytest
+from lib.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
+from lib.cluster import Cluster
+from lib.images.debian_image import debian_image, push_to_lab
+from lib.postgres import DATA
+from lib.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.timeout(400)
+
+
+@pytest.fixture(scope="session")
+def image(project_cluster: Cluster) -> str:
+    return push_to_lab(project_cluster.lab, debian_image(IMAGE), "awkward:1")
+
+
+@pytest.fixture
+def stack(developer: Developer, image: str) -> dict[str, Any]:
+    developer.write({"key.txt": "key", "settings/settings.ini": "[shop]\n"})
+    stack = awkward_stack(image, key_file=developer.folder / "key.txt", ports=[f"8001:{PORT}"])
+    stack["services"]["web"]["volumes"] = [f"./settings:{SETTINGS}"]
+    return stack
+
+
+def up(developer: Developer, stack: dict[str, Any], *options: str) -> tuple[int, str]:
+    """Return the exit status and the output. The settings are shipped, so the database beside them is discarded."""
+    developer.write({"compose.yaml": json.dumps(stack)})
+    result = developer.run("up", "--discard-writes", *options)
+    return result.returncode, result.stdout + result.stderr
+
+
+def page(developer: Developer, path: str = "/") -> str:
+    """Return the status and the body."""
+    url = developer.url(8001, path)
+    response = developer.laptop.run("curl", "-s", "-m5", "--noproxy", "*", "-w", "\n%{http_code}", url).stdout
+    body, _, status = response.rpartition("\n")
+    return f"{status} {body}".strip()
+
+
+def test_a_version_that_crashes_late_is_undone(developer: Developer, stack: dict[str, Any]) -> None:
+    status, output = up(developer, stack)
+    assert (status, "warning" in output.lower(), page(developer)) == (0, False, "200 v1 key")
+    assert up(developer, stack)[1].startswith(f"Stack {developer.name} is unchanged.\nhttp")
+
+    for fault, last_line in (("import", "| ModuleNotFoundError"), ("worker", "| Worker failed to boot")):
+        stack["services"]["web"]["environment"] = {"VERSION": "v2", "FAULT": fault}
+        status, output = up(developer, stack)
+        assert (status, page(developer)) == (1, "200 v1 key")
+        assert last_line in output
+        assert "run their previous version" in output
+
+
+def test_a_late_crash_is_undone_by_the_run_after_one_that_did_not_wait(
+    cluster: Cluster, developer: Developer, stack: dict[str, Any]
+) -> None:
+    assert up(developer, stack)[0] == 0
+    stack["services"]["web"]["environment"] = {"VERSION": "v2", "FAULT": "import"}
+    assert up(developer, stack, "--no-wait")[0] == 0
+    inspect = ("service", "inspect", f"{developer.name}_web")
+    cluster.until(lambda: "update completed" in cluster.pyswarm(*inspect), "the managers to complete the update")
+    assert (up(developer, stack)[0], page(developer)) == (1, "200 v1 key")
+
+
+def test_a_database_with_a_new_volume_is_migrated(developer: Developer, stack: dict[str, Any]) -> None:
+    assert up(developer, stack)[0] == 0
+    assert page(developer, "/rows") == "200"
+    stack["volumes"] = {"other": {}}
+    stack["services"]["db"]["volumes"] = [f"other:{DATA}"]
+    status, output = up(developer, stack)
+    assert (status, page(developer, "/rows")) == (0, "200")
+    assert re.search(r"restart +service \S+_migrate +\S+_db has other data", output)
+    assert "is unchanged" in up(developer, stack)[1]
+
+
+def test_workers_that_never_listen_are_watched_together_and_reported_as_unchecked(developer: Developer) -> None:
+    worker = {"image": BUSYBOX, "command": "sleep 999", "stop_grace_period": "0s"}
+    stack = {"services": dict.fromkeys(("mail", "thumbnails", "reports"), worker)}
+    began = time.monotonic()
+    status, output = up(developer, stack)
+    assert 30 < time.monotonic() - began < 60
+    assert (status, output.count("could not be checked")) == (0, 3)
+    assert up(developer, stack) == (0, f"Stack {developer.name} is unchanged.\n")
+
+
+def test_up_fails_while_an_unchanged_service_is_in_a_crash_loop(developer: Developer) -> None:
+    quick = {"update_config": {"monitor": "1s"}, "restart_policy": {"delay": "1s"}}
+    service = {"image": BUSYBOX, "command": "httpd -f", "stop_grace_period": "0s", "deploy": quick}
+    stack = {"services": {"web": service, "worker": service | {"command": "timeout 4 httpd -f", "init": True}}}
+    assert up(developer, stack)[0] == 0
+    developer.cluster.until(lambda: "crash loop" in developer.ok("why", f"{developer.name}_worker"), "a crash loop")
+    status, output = up(developer, stack)
+    assert (status, f"service {developer.name}_worker failed" in output) == (1, True)
+    status, output = up(developer, stack, "web")
+    assert (status, "is up" in output) == (0, False)
+    assert re.search(r"service \S+_worker is in a crash loop", output)
