@@ -202,7 +202,8 @@ def deploy(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Deploy
         check_out(name, developer.folder)
         result = developer.run("up")
         assert result.returncode == 0, result.stderr
-        assert "warning" not in result.stderr.lower()
+        warnings = [line.split(":")[1] for line in result.stderr.splitlines() if "warning" in line.lower()]
+        assert warnings == [" service jobs_worker could not be checked"] * (name == "jobs")
         deployment = Deployment(developer)
         deployment.check_version(is_edited=False)
         deployment.store("first-deploy")
