@@ -20,7 +20,7 @@ from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, unchecke
 from pyswarm.cli.view.table import natural_key
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.health import Assessment, assess, exit_cause
-from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem, port_problem
+from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem
 from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, STABLE_SECONDS, is_ready
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.task_waits import current_update_config, waits_for_volume_operation
@@ -170,7 +170,7 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     if not is_settled or surplus:
         note = _rollback_note(update, service.update_status.message) or _slot_order_note(service, progress, surplus)
         return Verdict(_with_note(progress, note), Timers())
-    return _verify(progress, goal, observation, facts.health, timers, now)
+    return _verify(progress, goal, observation, facts, timers, now)
 
 
 def _has_passed_its_checks(service: Service, observation: Observation, goal: Goal) -> bool:
@@ -182,15 +182,14 @@ def _has_passed_its_checks(service: Service, observation: Observation, goal: Goa
 
 
 def _verify(
-    progress: ServiceProgress, goal: Goal, observation: Observation, health: ServiceHealth, timers: Timers, now: float
+    progress: ServiceProgress, goal: Goal, observation: Observation, facts: Assessment, timers: Timers, now: float
 ) -> Verdict:
     """Evaluate a service that has all its tasks: they must outlast their watch, and for `up` the service must serve."""
-    service, watch = observation.service, goal.watch
+    service, watch, health, problem = observation.service, goal.watch, facts.health, facts.port_problem
     assert service is not None
     running = [task for task in observation.tasks if is_ready(task)]
     if goal.must_complete and running:
         return Verdict(_with_note(progress, "waiting for it to complete"), Timers())
-    problem = port_problem(service, running)
     if watch.is_thorough and (verdict := _until_it_serves(progress, goal, health, problem, now)) is not None:
         return verdict
     since = now if timers.stable_since is None else timers.stable_since

@@ -43,34 +43,27 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     service, tasks, facts = observation.service, observation.tasks, observation.assessment()
     assert service is not None
     health, update = facts.health, service.update_status
-    ready = [task for task in tasks if is_ready(task)]
-    passed = [task for task in ready if watched_until(service, task, THOROUGH) <= observation.assessed_at]
-    is_proven = any(task.spec_version == service.spec_version and _has_worked(task) for task in tasks) or any(
-        task.spec_version == service.spec_version for task in passed
-    )
+    current = [task for task in tasks if task.spec_version == service.spec_version]
+    ready = {task.id: watched_until(service, task, THOROUGH) for task in tasks if is_ready(task)}
+    passed = frozenset(id for id, until in ready.items() if until <= observation.assessed_at)
+    is_proven = any(task.id in passed or _has_worked(task) for task in current)
     # A task that was only moved, or started again after a reboot, needs no watching.
-    exempt = ready if is_proven and not facts.is_restarting else passed
-    watch = replace(THOROUGH, exempt_ids=frozenset(task.id for task in exempt))
-    goal = Goal(service.id, service.spec.name, watch=watch, must_complete=must_complete)
-    # An update in progress is followed like a new one.
-    baseline = UpdateStatus() if update.state is UpdateState.UPDATING else update
-    is_settled = (
-        evaluate(replace(goal, baseline=baseline), observation, Timers(), 0.0).progress.outcome is Convergence.CONVERGED
-    )
+    exempt = frozenset(ready) if is_proven and not facts.is_restarting else passed
+    goal = Goal(service.id, service.spec.name, watch=replace(THOROUGH, exempt_ids=exempt), must_complete=must_complete)
     # The managers complete an update after its monitor period, which a program may outlast and still crash.
-    is_unproven = (
-        update.state is UpdateState.COMPLETED
-        and not is_proven
-        and any(task.spec_version == service.spec_version and task.created_at <= update.completed_at for task in tasks)
-    )
-    is_unfinished = not is_settled and (is_unproven or update.state in (UpdateState.UPDATING, UpdateState.PAUSED))
+    has_first_task = any(task.created_at <= update.completed_at for task in current)
+    is_unproven = update.state is UpdateState.COMPLETED and has_first_task and not is_proven
+    is_under_way = is_unproven or update.state is UpdateState.UPDATING
+    # An update that is under way is followed like a new one.
+    goal = replace(goal, baseline=UpdateStatus() if is_under_way else update)
+    is_settled = evaluate(goal, observation, Timers(), 0.0).progress.outcome is Convergence.CONVERGED
+    is_unfinished = not is_settled and (is_under_way or update.state is UpdateState.PAUSED)
     has_ended = health.reason in (HealthReason.GIVEN_UP, HealthReason.JOB_FAILED) and service.spec.schedule is None
     return ServiceState(
         replace(
             goal,
-            baseline=baseline,
             previously_ended_ids=frozenset(task.id for task in tasks if task.state.is_terminal),
-            watch=replace(watch, was_listening=is_listening(tasks)),
+            watch=replace(goal.watch, was_listening=is_listening(tasks)),
         ),
         health,
         is_settled=is_settled,

@@ -1,5 +1,6 @@
 """Everything that judges a service agrees on the same task histories. Callers may differ only in how long they wait."""
 
+import math
 from typing import NamedTuple
 
 import pytest
@@ -13,6 +14,10 @@ from pyswarm.cli.client.health import with_health
 from pyswarm.cli.dashboard.pages.status import service_status
 from pyswarm.cli.dashboard.records import TaskCounts
 from pyswarm.cli.metrics.exposition import render
+from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate
+from pyswarm.cli.progress.follow import observations_of
+from pyswarm.cli.progress.watch import UNCHECKED_SECONDS
+from pyswarm.cli.projects.service_state import state_of
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.view.services.service_rows import problem_lines, service_row
 from pyswarm.manager.api.access.rights import UNRESTRICTED
@@ -94,6 +99,14 @@ def listed_tasks(world: AlertWorld) -> tuple[Task, ...]:
     return tuple(from_message(to_message(task, types_pb2.Task), Task) for task in world.view.tasks_of_service("web"))
 
 
+async def observations(world: AlertWorld) -> list[Observation]:
+    """Return what a deploy reads from current managers, and from those that make no assessment."""
+    row, tasks = await listed_row(world), TaskList(listed_tasks(world), {}, {}, {})
+    return [
+        observations_of([each], tasks, now=START)["web"] for each in (row, replace(row, health=None, assessed_at=0))
+    ]
+
+
 def is_problem(state: str, reason: str) -> bool:
     return state in ("crash loop", "down") or reason == "unstable"
 
@@ -110,6 +123,24 @@ async def test_service_ls_with_current_and_older_managers(history: History, stat
     assert ("(1/1 completed)" in service_row(row)["Replicas"]) == (state == "completed")
     assert bool(problem_lines([row])) == is_problem(state, reason)
     assert with_health([replace(row, health=None)], TaskList(listed_tasks(world), {}, {}, {}), now=START) == [row]
+
+
+@each_history
+async def test_up(history: History, state: str, reason: str) -> None:
+    is_still_watched = history.state is TaskState.RUNNING and history.seconds < UNCHECKED_SECONDS
+    for before in map(state_of, await observations(world_with(history))):
+        assert (before.health.state, before.health.reason) == (state, reason)
+        assert before.is_settled == (not is_missing(state) and not is_still_watched)
+        assert (before.has_completed, before.has_stopped) == (state == "completed", reason == "given-up")
+
+
+@each_history
+async def test_stack_deploy_and_the_service_commands(history: History, state: str, reason: str) -> None:
+    for observation in await observations(world_with(history)):
+        progress = evaluate(Goal("web", "web"), observation, Timers(stable_since=-math.inf), 0.0).progress
+        is_plain_success = progress.outcome is Convergence.CONVERGED and not progress.warning
+        assert is_plain_success != is_missing(state)
+        assert progress.outcome is Convergence.FAILED or reason != "given-up"
 
 
 @each_history
