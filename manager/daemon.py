@@ -2,10 +2,11 @@
 
 import asyncio
 import gc
+from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import grpc.aio
 import msgspec
@@ -45,7 +46,8 @@ from pyswarm.manager.api.audit.interceptor import AuditInterceptor
 from pyswarm.manager.api.audit.log import AuditLogs
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import authorize_caller
-from pyswarm.manager.api.identity.ca import manager_addresses
+from pyswarm.manager.api.feature import Feature, Term
+from pyswarm.manager.api.identity.ca import CAServicer, manager_addresses
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.users.directory import StoredUsers
 from pyswarm.manager.api.users.rate_limit import CertifyRateLimiter
@@ -56,20 +58,14 @@ from pyswarm.manager.core.clock.cluster_clock import ClusterClock
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.identity_guard import DuplicateFilter
 from pyswarm.manager.core.leader.dead_nodes import remove_dead_nodes
-from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
-from pyswarm.manager.core.leader.leadership import during_leadership, follow_addresses, lead, load_orchestration
+from pyswarm.manager.core.leader.failures import FailureLog
+from pyswarm.manager.core.leader.leadership import during_leadership, follow_addresses, lead
 from pyswarm.manager.core.leader.offload import DecisionThread
 from pyswarm.manager.core.leader.root_rotation import drive_root_rotation
 from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.leader.upgrade import raise_format
-from pyswarm.manager.features.alerts.loop import drive_notifications, report_lost_leader
-from pyswarm.manager.features.alerts.sources import AlertSources
-from pyswarm.manager.features.backups.loop import back_up_cluster
-from pyswarm.manager.features.metrics.counters import ManagerCounters
-from pyswarm.manager.features.reboots.loop import RebootLoop, health_reader
-from pyswarm.manager.features.routes.loop import route_loops
-from pyswarm.manager.features.volumes.cluster.pools import PoolReports
-from pyswarm.manager.features.volumes.loop import VolumeLoop
+from pyswarm.manager.features.catalogue import all_features
+from pyswarm.manager.features.parts import ManagerParts
 from pyswarm.manager.member.admission import Admission
 from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate
@@ -82,21 +78,19 @@ from pyswarm.manager.member.root_trust import ManagerTrust
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, KeyFile, create_key_file, has_key_file, open_key_file
-from pyswarm.manager.servicers import Servicers
+from pyswarm.manager.servicers import services_by_listener
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.checkpoints import Checkpoint
 from pyswarm.manager.store.gc_tuning import collect_periodically
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.errors import ERROR_STATUSES
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import RESET_STATE_REMEDY, FailedPrecondition, PermissionDenied, SwarmError
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import ManagerStatus, Node
 from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
-
-if TYPE_CHECKING:
-    from pyswarm.manager.features.autoscaling.loop import Autoscaler
 
 log = get_logger(__name__)
 
@@ -128,12 +122,9 @@ class ManagerDaemon:
         self._auditor = Auditor(store=self._store, logs=audit_logs, clock=self._clock, node_id=config.node_id)
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
         self._failure_log = FailureLog(self._clock)
-        self._counters = ManagerCounters(self._store, self._failure_log)
-        self._pools = PoolReports()
+        self._features: Sequence[Feature] = ()
         self._dispatcher: Dispatcher | None = None
-        self._autoscaler: Autoscaler | None = None
         self._engine: RaftEngine | None = None
-        self._alert_sources: AlertSources | None = None
         self._leaders_ca = LeaderCAClient(
             self._leadership, certificates=lambda: self._certificate_source, open_api=self._open_api, clock=self._clock
         )
@@ -157,7 +148,6 @@ class ManagerDaemon:
                 group.create_task(trim_heap_when_idle(), name="memory")
                 group.create_task(self._stop_if_duplicate(), name="duplicate-check")
                 group.create_task(self._clock_monitor.run(engine), name="clock-monitor")
-                group.create_task(self._counters.run(engine), name="metrics")
                 if self._config.join_remote:
                     await self._admission.join(self._member, self._certificate_source)
                 writer = Writer(
@@ -178,9 +168,6 @@ class ManagerDaemon:
                     send_keys=self._send_unlock_keys,
                 )
                 group.create_task(lock.run(), name="autolock")
-                directory = self._config.paths.manager
-                lost_leader = Loop("alerts", lambda _: report_lost_leader(self._store, engine, self._clock, directory))
-                group.create_task(run_loops([lost_leader], self._failure_log), name="report-lost-leader")
                 group.create_task(certificate.run(), name="certificate")
                 users = StoredUsers(self._store, engine, fetch_report=self._fetch_report, clock=self._clock)
                 group.create_task(users.run(), name="users")
@@ -196,7 +183,8 @@ class ManagerDaemon:
                     open_api=self._open_api,
                 )
                 group.create_task(trust.run(), name="root-trust")
-                group.create_task(load_orchestration(self._store), name="load-orchestration")
+                feature_loops = [loop for feature in self._features for loop in feature.manager_loops]
+                group.create_task(run_loops(feature_loops, self._failure_log), name="features")
                 leader_loops = during_leadership(engine.watch_leadership(), partial(self._lead, engine, writer))
                 group.create_task(leader_loops, name="leadership")
                 report = notify_each_supervisor(
@@ -335,7 +323,7 @@ class ManagerDaemon:
         )
         audit = AuditInterceptor(recorder)  # must be the last interceptor of each listener
         api_forwarder = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
-        servicers = Servicers(
+        parts = ManagerParts(
             config=config,
             engine=engine,
             store=store,
@@ -343,8 +331,9 @@ class ManagerDaemon:
             broker=self._broker,
             auditor=self._auditor,
             recorder=recorder,
-            counters=self._counters,
-            pools=self._pools,
+            failure_log=self._failure_log,
+            request_counts=Counter(dict.fromkeys((0, *ERROR_STATUSES), 0)),
+            entropy=SYSTEM_ENTROPY,
             open_channel=self._open_api,
             forwarder=api_forwarder,
             signer=Signer(self._clock, own_certificates=partial(certificates_of, self._certificate_source)),
@@ -353,11 +342,11 @@ class ManagerDaemon:
             dispatcher=lambda: self._dispatcher,
             ping=self._ping,
             fetch_report=self._fetch_report,
-            autoscale_status=lambda id: self._autoscaler.statuses.get(id) if self._autoscaler else None,
         )
-        self._leaders_ca.local_renew = servicers.ca.renew
-        self._alert_sources = servicers.alert_sources
-        services = servicers.by_listener()
+        ca = CAServicer(**parts.issuer)
+        self._leaders_ca.local_renew = ca.renew
+        self._features = all_features(parts)
+        services = services_by_listener(parts, self._features, ca)
         join_forwarder = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
         auth = partial(
             AuthInterceptor,
@@ -366,7 +355,7 @@ class ManagerDaemon:
             check_root=lambda pem: check_trusted(pem, certificates_of(self._certificate_source).root),
             users=users,
             on_refused=self._auditor.on_refused,
-            statuses=self._counters.requests,
+            statuses=parts.request_counts,
             clock=self._clock,
         )
         duplicates = DuplicateFilter(lambda: self._dispatcher.nodes.identities if self._dispatcher else None)
@@ -465,30 +454,26 @@ class ManagerDaemon:
         """Run the leader's loops until cancelled."""
         log.info("leading", term=term)
         common: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
-        dispatcher = self._dispatcher = Dispatcher(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **common)
+        dispatcher = self._dispatcher = Dispatcher(
+            entropy=SYSTEM_ENTROPY, hooks=self._features, after_outage=after_outage, **common
+        )
         decision_thread = DecisionThread("decisions")
-        alert_sources = self._alert_sources
-        assert alert_sources is not None, "the servicers are built before a manager leads"
-        read_health = health_reader(engine, engine.report, self._pools, self._clock)
         store, clock = self._store, self._clock
         extra_loops = [
             Loop("dispatcher", lambda _: dispatcher.run(self._failure_log), is_vital=True),
-            Loop("autoscaling", partial(self._autoscale, writer, dispatcher, decision_thread)),
             Loop("manager-addresses", lambda _: follow_addresses(engine.watch_members(), writer)),
             Loop("dead-nodes", partial(remove_dead_nodes, store, writer, engine, clock)),
             Loop("store-format", lambda _: raise_format(engine, store, writer, ping=self._ping)),
             Loop("root-rotation", lambda _: drive_root_rotation(store, writer, SYSTEM_ENTROPY)),
-            Loop("volumes", VolumeLoop(store, writer, clock, SYSTEM_ENTROPY, self._pools).run),
-            *route_loops(store, writer, clock, SYSTEM_ENTROPY),
-            Loop("alerts", partial(drive_notifications, alert_sources, writer, SYSTEM_ENTROPY)),
-            Loop("reboots", RebootLoop(store, writer, engine, clock, SYSTEM_ENTROPY, read_health).run),
-            Loop("backups", partial(back_up_cluster, store, writer, clock)),
         ]
+        for feature in self._features:
+            extra_loops += feature.leader_loops(Term(dispatcher, decision_thread)) if feature.leader_loops else ()
         try:
             await lead(
                 entropy=SYSTEM_ENTROPY,
                 consensus=engine,
                 failure_log=self._failure_log,
+                hooks=self._features,
                 offload=decision_thread,
                 extra_loops=extra_loops,
                 wait_until_schedulable=dispatcher.nodes.until_states_valid,
@@ -497,18 +482,8 @@ class ManagerDaemon:
         finally:
             decision_thread.close()
             log.info("no longer leading", term=term)
-            self._dispatcher = self._autoscaler = None
+            self._dispatcher = None
             self._broker.end_all()
-
-    async def _autoscale(
-        self, writer: Writer, dispatcher: Dispatcher, offload: DecisionThread, failures: LoopFailures
-    ) -> None:
-        """Run the autoscaler until cancelled. Its code is not imported until a service is autoscaled."""
-        while not (snapshot := self._store.view).count("scale"):
-            await self._store.wait_for_change(snapshot.version, ["scale"])
-        from pyswarm.manager.features.autoscaling.loop import Autoscaler
-
-        self._autoscaler = self._autoscaler or Autoscaler(
-            store=self._store, writer=writer, clock=self._clock, usage=dispatcher.usage, offload=offload
-        )
-        await self._autoscaler.run(failures)
+            for feature in self._features:
+                if feature.end_term:
+                    feature.end_term()

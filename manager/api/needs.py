@@ -16,11 +16,8 @@ from pyswarm.manager.api.explain.older_agents import unchecked_port_warnings
 from pyswarm.manager.api.explain.privileges import NodePolicies
 from pyswarm.manager.api.explain.unsupported import unsupported_warnings
 from pyswarm.manager.api.explain.volume_warnings import volume_warnings
+from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.path_queries import PathQueries
-from pyswarm.manager.features.routes.checks import certificate_version_warnings
-from pyswarm.manager.features.routes.protection import protection_warnings
-from pyswarm.manager.features.volumes.cluster.pools import PoolReports
-from pyswarm.manager.features.volumes.cluster.space import limit_warnings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message
@@ -31,23 +28,21 @@ from pyswarm.proto.v1 import needs_pb2_grpc, types_pb2
 
 
 class NeedsServicer(needs_pb2_grpc.NeedsServicer):
-    def __init__(self, store: Store, queries: PathQueries, pools: PoolReports) -> None:
+    def __init__(self, store: Store, queries: PathQueries, features: Sequence[Feature]) -> None:
         self._store = store
-        self._pools = pools
+        self._features = features
         self._queries = queries
 
     async def ListUnmetNeeds(self, request: pb.ListUnmetNeedsRequest, context: Any) -> pb.ListUnmetNeedsResponse:
         specs, rights = _validated_specs(request.services), caller_rights()
         snapshot = await visible_part(self._store.view, rights)
         volume_texts = await asyncio.to_thread(volume_warnings, snapshot, specs)
-        if snapshot.count("volume"):
-            volume_texts += await asyncio.to_thread(limit_warnings, snapshot, specs, self._pools)
         # These warnings are also returned with `only_volumes`, which Docker's API always sets.
         unsupported = await asyncio.to_thread(unsupported_warnings, snapshot, specs)
         unsupported += await asyncio.to_thread(unchecked_port_warnings, snapshot, specs)
-        if any(spec.endpoint_spec.routes for spec in specs):
-            unsupported += await asyncio.to_thread(protection_warnings, snapshot, specs)
-            unsupported += certificate_version_warnings(snapshot, specs)
+        for feature in self._features:
+            if feature.spec_warnings:
+                unsupported += await asyncio.to_thread(feature.spec_warnings, snapshot, specs)
         if request.only_volumes:
             return pb.ListUnmetNeedsResponse(warnings=[*unsupported, *volume_texts])
         # This may scan thousands of nodes per service, which is too slow for the event loop.

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc.aio
+from lib.features import FEATURES
 from msgspec.structs import replace
 
 from pyswarm.common import log as logging
@@ -312,7 +313,7 @@ class MemberProcess:
             self._engine, store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY, auditor=auditor if is_audited else None
         )
         parts: dict[str, Any] = {"store": store, "writer": writer, "consensus": self._engine, "clock": SYSTEM_CLOCK}
-        control = ControlServicer(entropy=SYSTEM_ENTROPY, **parts)
+        control = ControlServicer(entropy=SYSTEM_ENTROPY, **parts, features=FEATURES)
         recorder = Recorder(
             auditor=auditor,
             store=store,

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 from lib.builders import a_revision, a_service
+from lib.features import apply_stack
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
@@ -14,7 +15,7 @@ from pyswarm.common.validation.specs import service_problems
 from pyswarm.engine.docker_json.docker_form import docker_spec
 from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.manager.api.access.elevation import elevations
-from pyswarm.manager.core.operations.stacks import DeployOptions, apply_stack
+from pyswarm.manager.core.operations.stacks import DeployOptions
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any
 
 from lib.builders import FakeClock, a_cluster, a_node, a_service_spec, with_overlay
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
@@ -74,7 +75,10 @@ class AccessApi:
         self._recorded_services: tuple[Service, ...] = ()
         self.writer = Writer(consensus, self.store, clock=clock, entropy=SYSTEM_ENTROPY, authorize=authorize_caller)
         parts = {"store": self.store, "writer": self.writer, "consensus": consensus, "entropy": SYSTEM_ENTROPY}
-        self.control, self.networks = ControlServicer(clock=clock, **parts), NetworksServicer(**parts)
+        self.control, self.networks = (
+            ControlServicer(clock=clock, **parts, features=FEATURES),
+            NetworksServicer(**parts),
+        )
 
     @classmethod
     async def start(cls) -> "AccessApi":

@@ -90,14 +90,15 @@ class AlertWorld:
         self.pools.reset(now=self.now)
         dispatcher = SimpleNamespace(
             nodes=SimpleNamespace(clocks=SimpleNamespace(certificate_expiry=self.certificate_expiry.get)),
-            usage=SimpleNamespace(summary=self._usage, oom_kills=SimpleNamespace(totals=self.survived_oom_kills)),
         )
+        collector = SimpleNamespace(summary=self._usage, oom_kills=SimpleNamespace(totals=self.survived_oom_kills))
         self.failure_log = FailureLog(self.clock)
         self.sources = AlertSources(
             node_id="m1",
             store=self,
             clock=self.clock,
             pools=self.pools,
+            usage=SimpleNamespace(collector=collector),
             counters=self,
             read_barrier=self.read_barrier,
             dispatcher=lambda: dispatcher,

@@ -2,11 +2,12 @@
 
 from typing import Any
 
+from lib.features import FEATURES
 from lib.volume_world import VolumeWorld
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, TASK_FEATURES, VOLUME_JOBS
-from pyswarm.manager.api.explain.explanation import explain_service
+from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     find_cluster_volume,
@@ -66,7 +67,7 @@ class ClusterVolumeWorld(VolumeWorld):
                 self.clock.advance(min(5, seconds))
 
     def why(self, name: str = "db") -> str:
-        return str(explain_service(self.snapshot, self.service(name), ()))
+        return str(explain(self.snapshot, name, (), features=FEATURES))
 
     def _schedule(self) -> bool:
         changed = super()._schedule()

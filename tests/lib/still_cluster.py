@@ -14,6 +14,7 @@ from typing import Any
 from lib.access_api import in_stack
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.fakes.control import serving
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
@@ -45,7 +46,7 @@ class StillCluster(logs_pb2_grpc.LogsServicer):
     def add_to_server(self, server: Any) -> None:
         self._loop = asyncio.get_running_loop()
         parts: dict[str, Any] = {"store": self.store, "consensus": self.consensus, "clock": SYSTEM_CLOCK}
-        control = ControlServicer(writer=self._writer, entropy=SYSTEM_ENTROPY, **parts)
+        control = ControlServicer(writer=self._writer, entropy=SYSTEM_ENTROPY, **parts, features=FEATURES)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         overview_pb2_grpc.add_OverviewServicer_to_server(OverviewServicer(**parts), server)
         logs_pb2_grpc.add_LogsServicer_to_server(self, server)

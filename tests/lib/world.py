@@ -13,6 +13,7 @@ from math import inf
 from typing import Any
 
 from lib.builders import FakeClock, a_cluster, a_node, with_overlay
+from lib.features import FEATURES
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations import services
@@ -62,7 +63,7 @@ class World:
     # -- user actions
 
     def create(self, spec: ServiceSpec) -> Service:
-        self.apply(services.create_service(self.snapshot, spec, new_id=self.new_id).changes)
+        self.apply(services.create_service(self.snapshot, spec, new_id=self.new_id, hooks=FEATURES).changes)
         return self.service(spec.name)
 
     def create_network(self, name: str, **of_spec: Any) -> Network:
@@ -71,7 +72,7 @@ class World:
 
     def update(self, spec: ServiceSpec) -> None:
         service = self.service(spec.name)
-        self.apply(services.update_service(self.snapshot, service.id, service.version, spec).changes)
+        self.apply(services.update_service(self.snapshot, service.id, service.version, spec, hooks=FEATURES).changes)
 
     def scale(self, name: str, replicas: int) -> None:
         spec = self.service(name).spec
@@ -190,7 +191,11 @@ class World:
     def _decide(self, service_id: str) -> Plan:
         service = self.snapshot.service(service_id)
         now = self.clock.now()
-        plan = Plan() if service is None else reconcile(self.snapshot, service, now=now, new_id=self.new_id)
+        plan = (
+            Plan()
+            if service is None
+            else reconcile(self.snapshot, service, now=now, new_id=self.new_id, hooks=FEATURES)
+        )
         if service is not None and is_steady(self.snapshot, service):
             assert (plan.changes, plan.recheck_at) == ((), None), "the leader would skip this decision"
         if not plan.changes:

@@ -1,27 +1,25 @@
-"""A manager creates its servicers at their first call, so starting one does not show that they can be created."""
+"""Every gRPC service of a manager is registered, and has all its methods."""
 
-from dataclasses import fields
-from types import ModuleType
 from typing import Any
 from unittest.mock import MagicMock
 
-import pytest
+from lib.features import FEATURES, PARTS
 
-from pyswarm.manager import servicers
-from pyswarm.manager.servicers import Servicers
+from pyswarm.manager.api.identity.ca import CAServicer
+from pyswarm.manager.servicers import services_by_listener
 
 
-async def test_each_factory_creates_a_servicer_with_all_methods_of_its_service(monkeypatch: pytest.MonkeyPatch):
-    missing_methods: dict[str, list[str]] = {}
+def test_each_servicer_has_all_methods_of_its_service():
+    services = services_by_listener(PARTS, FEATURES, CAServicer(**PARTS.issuer))
+    server, handlers = MagicMock(), {}
+    server.add_registered_method_handlers = handlers.__setitem__
+    for add in (*services.mutual, *services.bootstrap, *services.local):
+        add(server)
 
-    def check_service(pb2_module: ModuleType, name: str, create_servicer: Any) -> None:
-        servicer = create_servicer()
-        methods = pb2_module.DESCRIPTOR.services_by_name[name].methods_by_name
-        # A generated base class has every method, and answers UNIMPLEMENTED.
-        missing_methods[name] = [method for method in methods if getattr(servicer, method).__module__.endswith("_grpc")]
+    def is_inherited(handler: Any) -> bool:
+        """A generated base class has every method, and answers UNIMPLEMENTED."""
+        method = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
+        return method.__module__.endswith("_grpc")
 
-    monkeypatch.setattr(servicers, "lazy_service", check_service)
-    Servicers(**{field.name: MagicMock() for field in fields(Servicers)}).by_listener()
-
-    assert {"Control", "Users", "Routes"} <= missing_methods.keys()
-    assert {name: methods for name, methods in missing_methods.items() if methods} == {}
+    assert {"pyswarm.v1.Control", "pyswarm.v1.Users", "pyswarm.v1.Routes"} <= handlers.keys()
+    assert [f"{s}/{name}" for s, methods in handlers.items() for name in methods if is_inherited(methods[name])] == []

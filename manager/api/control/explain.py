@@ -1,6 +1,6 @@
 """Control.Explain: resolve a name to a service, node or task, explain it, and encode the result."""
 
-from collections.abc import Callable
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -13,19 +13,11 @@ from pyswarm.manager.api.explain.explanation import (
     explain_task,
 )
 from pyswarm.manager.api.explain.history import Commits
+from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import nodes_named, one_node, one_service, resolve_task
-from pyswarm.manager.features.autoscaling.decision import AutoscaleStatus
-from pyswarm.manager.features.routes.status import with_route_facts
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import control_pb2 as pb
-
-AutoscaleStatusOf = Callable[[str], AutoscaleStatus | None]
-"""Returns the autoscaler's last decision on the service with this id."""
-
-
-def no_autoscale_status(_service_id: str) -> None:
-    """The default for a manager on which no autoscaler runs."""
 
 
 def explain(
@@ -33,7 +25,7 @@ def explain(
     name: str,
     commits: Commits,
     rights: Rights = UNRESTRICTED,
-    autoscale_status: AutoscaleStatusOf = no_autoscale_status,
+    features: Sequence[Feature] = (),
     now: float = 0.0,
 ) -> Explanation:
     """Explain the service, node or task with this name, tried in that order; then try the name as an id prefix.
@@ -42,21 +34,22 @@ def explain(
     """
     if not name:
         raise InvalidArgument("nothing to explain", remedy="Name a task, a service or a node.")
+    view = view_of(snapshot, rights)
     with rights.masking_errors():
-        explanation = _explain(snapshot, name, commits, rights, autoscale_status, now)
-    if (service := snapshot.service(explanation.id)) is not None and service.spec.endpoint_spec.routes:
-        explanation = with_route_facts(snapshot, explanation, now=now)
+        explanation = _explain(snapshot, view, name, commits, rights, now)
+    source = view if explanation.kind == "node" else snapshot
+    for feature in features:
+        explanation = feature.explain(source, explanation, now) if feature.explain else explanation
     return explanation if rights.scope is None else _masked(explanation, rights)
 
 
 def _explain(
-    snapshot: Snapshot, name: str, commits: Commits, rights: Rights, autoscale_status: AutoscaleStatusOf, now: float
+    snapshot: Snapshot, view: Snapshot, name: str, commits: Commits, rights: Rights, now: float
 ) -> Explanation:
     """Look the name up in the caller's view, but explain with the full `snapshot`: placement depends on all stacks."""
-    view = view_of(snapshot, rights)
     service = view.service(name) or view.service_by_name(name)
     if service is not None:
-        return explain_service(snapshot, service, commits, autoscale_status(service.id), now)
+        return explain_service(snapshot, service, commits, now=now)
     task = None if nodes_named(view, name) else resolve_task(view, name)
     if task is not None:
         return explain_task(snapshot, task, commits)
@@ -68,7 +61,7 @@ def _explain(
         pass
     try:
         service = one_service(view, name)
-        return explain_service(snapshot, service, commits, autoscale_status(service.id), now)
+        return explain_service(snapshot, service, commits, now=now)
     except NotFound:
         is_stack = any(service.stack == name for service in view.services())
         remedy = "`pyswarm service ps SERVICE`, `service ls` and `node ls` list them."

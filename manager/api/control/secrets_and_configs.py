@@ -14,14 +14,13 @@ from pyswarm.common.validation.secrets_configs import validate_payload
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, permitted
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
+from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import Rotation, prune_payloads, rotate_payload, versions_of
 from pyswarm.manager.core.operations.secrets import create_payload, relabel_payload
 from pyswarm.manager.core.references.payloads import newest_config, newest_secret
-from pyswarm.manager.core.references.proxy_network import proxy_settings
-from pyswarm.manager.features.routes.certificates.job_process import check_credentials
-from pyswarm.manager.features.routes.certificates.jobs import DnsCredentials
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.gather import Decide, IndependentCreation
@@ -102,6 +101,7 @@ class PayloadMethods:
     _writer: Writer
     _consensus: Consensus
     _entropy: Entropy
+    _features: Sequence[Feature]
 
     async def CreateSecret(self, request: pb.CreateSecretRequest, context: Any) -> types_pb2.Secret:
         spec = await off_loop_for_templates(
@@ -157,12 +157,14 @@ class PayloadMethods:
             payload = _one_payload(snapshot, request.kind, request.name, rights)
             validate_payload(replace(payload.spec, data=request.data))
             if not rights.is_admin:
-                _authorize_rotation(rights, snapshot, payload, request.data, self._entropy.new_id)
-            plan, rotation = rotate_payload(snapshot, payload, request.data, new_id=self._entropy.new_id)
+                _authorize_rotation(rights, snapshot, payload, request.data, self._entropy.new_id, self._features)
+            plan, rotation = rotate_payload(
+                snapshot, payload, request.data, new_id=self._entropy.new_id, hooks=self._features
+            )
             return plan
 
-        if rights.is_admin and request.kind == "secret":  # only admins may rotate the DNS credentials
-            await _check_dns_credentials(self._store.view, request.name, request.data, rights)
+        if rights.is_admin and request.kind == "secret":
+            await self._check_rotation(request.name, request.data, rights)
         plan = await self._write_serialized(rotate)
         assert rotation is not None
         created = rotation.payload
@@ -190,6 +192,17 @@ class PayloadMethods:
         await self._write_serialized(prune)
         return pb.PrunePayloadsResponse(names=names)
 
+    async def _check_rotation(self, name: str, data: bytes, rights: Rights) -> None:
+        snapshot = self._store.view
+        try:
+            secret = _one_payload(snapshot, "secret", name, rights)
+        except NotFound:
+            return  # the rotation reports that, after a read barrier
+        assert isinstance(secret, Secret)
+        for feature in self._features:
+            if feature.check_rotation:
+                await feature.check_rotation(snapshot, secret, data)
+
     async def _write_serialized(self, decide: Decide) -> Plan:
         """Commit a plan that depends on which services use a secret or config."""
         async with self._writer.serialized():
@@ -205,7 +218,12 @@ class PayloadMethods:
 
 
 def _authorize_rotation(
-    rights: Rights, snapshot: Snapshot, payload: Secret | Config, data: bytes, new_id: Callable[[], str]
+    rights: Rights,
+    snapshot: Snapshot,
+    payload: Secret | Config,
+    data: bytes,
+    new_id: Callable[[], str],
+    hooks: Sequence[Hooks],
 ) -> None:
     """Refuse unchanged content in the same way as new content, so that the answer does not confirm a guess."""
     newest = versions_of(snapshot, payload)[-1]
@@ -215,21 +233,8 @@ def _authorize_rotation(
     # The whole plan would repeat this refusal for each version and service that it writes.
     check_may_compare(rights, snapshot, (newest,), stack="")
     if is_unchanged:
-        plan, _ = rotate_payload(snapshot, payload, data, new_id=new_id, force=True)
+        plan, _ = rotate_payload(snapshot, payload, data, new_id=new_id, hooks=hooks, force=True)
         authorize(rights, snapshot, plan.changes)
-
-
-async def _check_dns_credentials(snapshot: Snapshot, name: str, data: bytes, rights: Rights) -> None:
-    """If this is the DNS provider's secret, check its new content as `proxy update` does. Raises FailedPrecondition."""
-    settings = proxy_settings(snapshot)
-    if not settings.dns_provider:
-        return
-    try:
-        secret = _one_payload(snapshot, "secret", name, rights)
-    except NotFound:
-        return  # the rotation reports that, after a read barrier
-    if secret in snapshot.secrets_named(settings.dns_secret):
-        await check_credentials(DnsCredentials(settings.dns_provider, settings.dns_secret, secret.id, data))
 
 
 def _check_kind(kind: str) -> None:

@@ -6,7 +6,7 @@ leader; `common/rpc/forward.py` forwards them.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -25,7 +25,7 @@ from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.control.cluster import ClusterMethods, require_cluster
 from pyswarm.manager.api.control.events import stream_events
-from pyswarm.manager.api.control.explain import AutoscaleStatusOf, explain, explanation_message
+from pyswarm.manager.api.control.explain import explain, explanation_message
 from pyswarm.manager.api.control.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.control.secrets_and_configs import PayloadMethods
 from pyswarm.manager.api.control.stacks import StackMethods
@@ -33,6 +33,7 @@ from pyswarm.manager.api.control.tasks import TaskMethods
 from pyswarm.manager.api.control.watch import watch_events
 from pyswarm.manager.api.control.writes import WriteMethods
 from pyswarm.manager.api.encoding_cache import EncodingCache
+from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node
 from pyswarm.manager.core.ca.lifetimes import ca_expiry_warnings
@@ -74,8 +75,8 @@ class ControlServicer(
         consensus: Consensus,
         clock: Clock,
         entropy: Entropy,
+        features: Sequence[Feature],
         runtime_socket: Path | None = None,
-        autoscale_status: AutoscaleStatusOf = lambda _: None,
     ) -> None:
         """`runtime_socket` connects to this node's runtime, which queries registries."""
         self._store = store
@@ -87,7 +88,7 @@ class ControlServicer(
         self._nodes_of_tasks = EncodingCache(pb.ListTasksResponse, "nodes", types_pb2.Node)
         self._entropy = entropy
         self._runtime_socket = runtime_socket
-        self._autoscale_status = autoscale_status
+        self._features = features
 
     async def _read(self) -> Snapshot:
         await self._consensus.read_barrier()
@@ -204,7 +205,7 @@ class ControlServicer(
         commits = [(commit.version, commit.events) for commit in self._store.history()]
         # This scans all nodes and tasks, which is too slow for the event loop.
         explanation = await asyncio.to_thread(
-            explain, snapshot, request.name, commits, caller_rights(), self._autoscale_status, self._clock.now()
+            explain, snapshot, request.name, commits, caller_rights(), self._features, self._clock.now()
         )
         return explanation_message(explanation, snapshot.version)
 

@@ -21,6 +21,7 @@ from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
+from pyswarm.manager.api.feature import Feature, StackWrite
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
 from pyswarm.manager.core.operations.stack_history import check_unchanged_since
 from pyswarm.manager.core.operations.stacks import (
@@ -34,9 +35,6 @@ from pyswarm.manager.core.operations.stacks import (
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
-from pyswarm.manager.features.routes.option_guards import lost_protection_warnings
-from pyswarm.manager.features.routes.protection import protection_warnings
-from pyswarm.manager.features.routes.settings import certificate_notices
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -56,6 +54,7 @@ class StackMethods:
     _writer: Writer
     _consensus: Consensus
     _entropy: Entropy
+    _features: Sequence[Feature]
     _clock: Clock
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
@@ -65,13 +64,12 @@ class StackMethods:
         def decide(snapshot: Snapshot) -> StackDecision:
             visible = _if_visible(snapshot, request.name)
             check_unchanged_since(visible, request.name, request.unchanged_since)
-            plan, outcome = rollback_stack(visible, request.name, undo=request.undo, new_id=self._entropy.new_id)
+            plan, outcome = rollback_stack(
+                visible, request.name, undo=request.undo, new_id=self._entropy.new_id, hooks=self._features
+            )
             written = (change.object for change in plan.changes if isinstance(change, Create | Update))
-            if specs := [obj.spec for obj in written if isinstance(obj, Service) and obj.spec.endpoint_spec.routes]:
-                first, *rest = outcome
-                notices = *lost_protection_warnings(visible, request.name, specs), *protection_warnings(visible, specs)
-                outcome = (replace(first, warnings=(*first.warnings, *notices)), *rest)
-            return plan, outcome
+            specs = [obj.spec for obj in written if isinstance(obj, Service)]
+            return plan, self._with_warnings(visible, StackWrite(request.name, specs, plan, is_rollback=True), outcome)
 
         return await self._write_stack(decide)
 
@@ -90,7 +88,9 @@ class StackMethods:
             authorize(rights, snapshot, plan.changes)
             check_callers_changes(snapshot, plan.changes)
         # This computes a whole deploy, which is too slow for the event loop.
-        return await asyncio.to_thread(_plan_message, snapshot, plan, outcome, self._clock.now(), rights)
+        return await asyncio.to_thread(
+            _plan_message, snapshot, plan, outcome, self._clock.now(), rights, self._features
+        )
 
     async def _validated_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
         drivers = [secret.spec.template_driver for secret in request.secrets]
@@ -142,15 +142,21 @@ class StackMethods:
                 prune=request.prune,
                 options=options,
                 new_id=self._entropy.new_id,
+                hooks=self._features,
             )
-            if any(spec.endpoint_spec.routes for spec in specs):
-                first, *rest = outcome
-                notices = certificate_notices(snapshot, plan, request.name)
-                notices += tuple(lost_protection_warnings(snapshot, request.name, specs))
-                outcome = (replace(first, warnings=(*first.warnings, *notices)), *rest)
+            outcome = self._with_warnings(snapshot, StackWrite(request.name, specs, plan), outcome)
             return with_service_logins(snapshot, plan, names, logins, now=self._clock.now()), outcome
 
         return decide
+
+    def _with_warnings(
+        self, snapshot: Snapshot, write: StackWrite, outcome: tuple[StackChange, ...]
+    ) -> tuple[StackChange, ...]:
+        warnings = [text for f in self._features if f.stack_warnings for text in f.stack_warnings(snapshot, write)]
+        if not warnings:
+            return outcome
+        first, *rest = outcome
+        return replace(first, warnings=(*first.warnings, *warnings)), *rest
 
     async def _write_stack(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
         outcome: Sequence[StackChange] = ()
@@ -176,11 +182,17 @@ def _if_visible(snapshot: Snapshot, stack: str) -> Snapshot:
 
 
 def _plan_message(
-    snapshot: Snapshot, plan: Plan, outcome: Sequence[StackChange], now: float, rights: Rights
+    snapshot: Snapshot,
+    plan: Plan,
+    outcome: Sequence[StackChange],
+    now: float,
+    rights: Rights,
+    features: Sequence[Feature],
 ) -> pb.StackPlan:
     after = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
     affected = {c.id: c for c in outcome if c.kind == "service" and c.action != "unchanged"}
-    forecasts = {f.service_id: f for f in forecast(snapshot, plan.changes, affected, now=now)}
+    steps = [feature.simulate for feature in features if feature.simulate]
+    forecasts = {f.service_id: f for f in forecast(snapshot, plan.changes, affected, now=now, steps=steps)}
     return pb.StackPlan(
         services=[_planned_service(snapshot, after, affected[id], forecasts[id], rights) for id in affected],
         others=[_change_message(c) for c in outcome if c.id not in affected],

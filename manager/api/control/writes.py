@@ -26,7 +26,9 @@ from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.control import secrets_and_configs as payloads
 from pyswarm.manager.api.control.read_ahead import read_ahead
 from pyswarm.manager.api.control.registry_logins import logins_in
+from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import one_service
+from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.operations import services
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
 from pyswarm.manager.core.references.proxy_network import as_requested
@@ -52,11 +54,12 @@ class WriteMethods:
     _store: Store
     _writer: Writer
     _entropy: Entropy
+    _features: Sequence[Feature]
     _clock: Clock
 
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> types_pb2.Service:
         rights = caller_rights()
-        create = service_create_decision(request, self._entropy.new_id, self._clock, rights)
+        create = service_create_decision(request, self._entropy.new_id, self._clock, rights, self._features)
         async with self._serialized_if(spec_depends_on_others(request.spec)):
             with rights.masking_errors():
                 version, plan = await self._writer.update(create)
@@ -66,7 +69,7 @@ class WriteMethods:
 
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> types_pb2.Service:
         rights = caller_rights()
-        update = service_update_decision(request, self._clock, rights)
+        update = service_update_decision(request, self._clock, rights, self._features)
         async with self._serialized_if(update_depends_on_others(request)):
             with rights.masking_errors():
                 version, plan = await self._writer.update(update)
@@ -102,7 +105,10 @@ class WriteMethods:
             drivers = (w.create_secret.spec.template_driver or w.create_config.spec.template_driver for w in writes)
             rights = caller_rights()
             decisions = await payloads.off_loop_for_templates(
-                drivers, lambda: [_decision(write, self._entropy.new_id, self._clock, rights) for write in writes]
+                drivers,
+                lambda: [
+                    _decision(write, self._entropy.new_id, self._clock, rights, self._features) for write in writes
+                ],
             )
             while len(results) < len(decisions):
                 rest = slice(len(results), None)
@@ -174,14 +180,14 @@ def spec_depends_on_others(spec: types_pb2.ServiceSpec) -> bool:
     return services.uses_shared_resources(cast("ServiceSpec", spec))
 
 
-def _decision(write: pb.ClusterWrite, new_id: NewId, clock: Clock, rights: Rights) -> Decide:
+def _decision(write: pb.ClusterWrite, new_id: NewId, clock: Clock, rights: Rights, hooks: Sequence[Hooks]) -> Decide:
     """Return the write's decision function. For an invalid write, that function raises the validation error."""
     try:
         check_understood(write)
         if write.HasField("create_service"):
-            return service_create_decision(write.create_service, new_id, clock, rights)
+            return service_create_decision(write.create_service, new_id, clock, rights, hooks)
         if write.HasField("update_service"):
-            return service_update_decision(write.update_service, clock, rights)
+            return service_update_decision(write.update_service, clock, rights, hooks)
         return _DECISIONS[write.WhichOneof("what") or ""](write, new_id, rights)
     except SwarmError as error:
         return _failing_decision(error)
@@ -194,7 +200,9 @@ def _failing_decision(error: SwarmError) -> Decide:
     return refuse
 
 
-def service_create_decision(request: pb.CreateServiceRequest, new_id: NewId, clock: Clock, rights: Rights) -> Decide:
+def service_create_decision(
+    request: pb.CreateServiceRequest, new_id: NewId, clock: Clock, rights: Rights, hooks: Sequence[Hooks]
+) -> Decide:
     """Return the decision function for a unary or streamed service creation. Raises InvalidArgument."""
     spec = as_requested(from_message(request.spec, ServiceSpec))
     validate_service_spec(spec)
@@ -202,13 +210,15 @@ def service_create_decision(request: pb.CreateServiceRequest, new_id: NewId, clo
 
     def decide(snapshot: Snapshot) -> Plan:
         check_request(rights, snapshot, (spec,))
-        plan = services.create_service(snapshot, spec, new_id=new_id, as_sent=as_sent)
+        plan = services.create_service(snapshot, spec, new_id=new_id, hooks=hooks, as_sent=as_sent)
         return with_service_logins(snapshot, plan, (), logins, now=clock.now()) if logins else plan
 
     return decide
 
 
-def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, rights: Rights) -> Decide:
+def service_update_decision(
+    request: pb.UpdateServiceRequest, clock: Clock, rights: Rights, hooks: Sequence[Hooks]
+) -> Decide:
     """Return the decision function for a unary or streamed service update. Raises InvalidArgument."""
     spec = as_requested(from_message(request.spec, ServiceSpec))
     if not (request.rollback or request.hold):
@@ -238,6 +248,7 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
                 service.id,
                 request.version,
                 spec,
+                hooks=hooks,
                 rollback=request.rollback,
                 as_sent=as_sent,
                 has_login=bool(logins),

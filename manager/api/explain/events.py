@@ -11,7 +11,7 @@ from msgspec import Struct
 from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.manager.api.explain.backup_events import backup_events
 from pyswarm.manager.api.explain.conditions import condition_changes
-from pyswarm.manager.api.explain.reboots import reboot_events
+from pyswarm.manager.api.explain.reboot_events import reboot_events
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.networks import OVERLAY

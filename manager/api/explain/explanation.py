@@ -15,7 +15,6 @@ from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.cron import next_run_time
-from pyswarm.manager.api.explain.cluster_volumes import explain_cluster_volumes
 from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks
 from pyswarm.manager.api.explain.discarded_files import discarded_file_facts
 from pyswarm.manager.api.explain.history import (
@@ -28,7 +27,6 @@ from pyswarm.manager.api.explain.history import (
 )
 from pyswarm.manager.api.explain.host_data import host_path_facts
 from pyswarm.manager.api.explain.networks import networks_of_node, networks_of_service, networks_of_task
-from pyswarm.manager.api.explain.reboots import reboot_facts, reboot_remedies
 from pyswarm.manager.api.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
 from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies, verdicts_on
 from pyswarm.manager.api.explain.volume_waits import (
@@ -54,8 +52,6 @@ from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.volumes.locations import name_list
-from pyswarm.manager.features.autoscaling.decision import AutoscaleStatus
-from pyswarm.manager.features.autoscaling.explanation import autoscaling_of_service
 from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
@@ -98,8 +94,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     if service is not None and service.hold is not None and is_waiting:
         advice = _dependency_remedies(service)
     elif revision is not None and has_cluster_mount(revision.task_template):
-        volume_facts, groups, advice = explain_cluster_volumes(snapshot, revision, (task,))
-        facts += volume_facts
+        pass  # the volumes decide its node, and their feature explains that
     elif revision is not None and (hold_advice := operation_remedies(snapshot, revision, (task,))):
         advice = hold_advice
     elif revision is not None and is_waiting and (split_advice := single_node_remedies(snapshot, revision, (task,))):
@@ -138,13 +133,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     )
 
 
-def explain_service(
-    snapshot: Snapshot,
-    service: Service,
-    commits: Commits,
-    autoscale_status: AutoscaleStatus | None = None,
-    now: float = 0.0,
-) -> Explanation:
+def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now: float = 0.0) -> Explanation:
     """Explain a service's state: which tasks it has, and why others are missing."""
     counts = service_counts(snapshot, service)
     tasks = snapshot.tasks_of_service(service.id)
@@ -157,8 +146,7 @@ def explain_service(
         run = service.job_status
         summary = f"run {run.iteration} {enum_text(run.state)}{': ' + run.message if run.message else ''}"
         facts.append(summary if run.iteration else "has not run yet")
-    autoscaling = autoscaling_of_service(snapshot, service, autoscale_status)
-    facts += [*autoscaling.facts, *_schedule_facts(service), *_move_facts(snapshot, service, tasks, health)]
+    facts += [*_schedule_facts(service), *_move_facts(snapshot, service, tasks, health)]
     waiting = [t for t in tasks if _is_waiting(t)]
     facts += [
         f"{count} pending: {reason}"
@@ -190,9 +178,7 @@ def explain_service(
     if service.hold is not None:
         advice += _dependency_remedies(service)
     elif revision is not None and has_cluster_mount(revision.task_template):
-        volume_facts, groups, volume_advice = explain_cluster_volumes(snapshot, revision, tasks)
-        facts += volume_facts
-        advice += volume_advice
+        pass  # as in `explain_task`
     elif revision is not None and (hold_advice := operation_remedies(snapshot, revision, waiting)):
         advice += hold_advice
     elif revision is not None and (split_advice := single_node_remedies(snapshot, revision, waiting)):
@@ -218,7 +204,7 @@ def explain_service(
     advice += [remedy for remedy in conditions.remedies if remedy not in advice]
     networks = networks_of_service(snapshot, service, tasks)
     facts += networks.facts
-    advice += (*networks.remedies, *autoscaling.remedies)
+    advice += networks.remedies
     names = _node_names(snapshot)
     steps = list(history_of(service, commits, names))
     histories = histories_of(tasks, commits, names)
@@ -262,7 +248,6 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
     state = f"{enum_text(node.status.state)}, availability {enum_text(node.spec.availability)}"
     if node.status.message:
         state += f" ({node.status.message})"
-    facts += reboot_facts(snapshot, node)
     conditions = conditions_of_node(node)
     facts += conditions.facts
     networks = networks_of_node(node)
@@ -273,8 +258,21 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
         state=state,
         facts=(*facts, *networks.facts),
         steps=history_of(node, commits, _node_names(snapshot)),
-        remedies=(*reboot_remedies(snapshot, node), *conditions.remedies, *networks.remedies),
+        remedies=(*conditions.remedies, *networks.remedies),
     )
+
+
+def explained_tasks(snapshot: Snapshot, explanation: Explanation) -> tuple[Revision | None, Sequence[Task]]:
+    """Return the tasks whose placement an explanation covers, and their revision. None wait for other services."""
+    if (task := snapshot.task(explanation.id)) is not None:
+        service = snapshot.service(task.service_id)
+        if not _is_waiting(task):
+            return snapshot.revision_of(task), (task,)
+        if service is None or service.hold is None:
+            return _desired_revision(snapshot, task), (task,)
+    elif (service := snapshot.service(explanation.id)) is not None and service.hold is None:
+        return snapshot.revision(revision_id(service.id, service.spec_version)), snapshot.tasks_of_service(service.id)
+    return None, ()
 
 
 def _service_state(counts: ReplicaCounts, assessment: Assessment) -> str:

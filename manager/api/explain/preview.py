@@ -5,27 +5,28 @@ clock. Nothing is written. Task failures and concurrent changes cannot be predic
 For an update, placements are estimates: if several nodes qualify, the choice depends on when the old tasks end.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.specs.cluster_volumes import has_cluster_mount
-from pyswarm.manager.api.explain.cluster_volumes import simulated_operations
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.schedule import schedule
-from pyswarm.manager.store.changes import Change, Create, Update
+from pyswarm.manager.store.changes import Change, Create, NewId, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Task, TaskStatus
+from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import StableSlots, TaskState
 
 ROUNDS_MAX = 600
 UPDATE_STEPS = 12
 """A large update is simulated in about this many batches, whatever its real parallelism."""
+
+SimulateStep = Callable[[Snapshot, Sequence[Service], float, NewId], Sequence[Change]]
+"""Returns what a feature's loop would write next for these services at this time, if all of its work succeeded."""
 
 
 class TaskPlacement(Struct, frozen=True):
@@ -45,10 +46,15 @@ class ServicePreview(Struct, frozen=True):
 
 
 def forecast(
-    snapshot: Snapshot, changes: Sequence[Change], service_ids: Collection[str], *, now: float
+    snapshot: Snapshot,
+    changes: Sequence[Change],
+    service_ids: Collection[str],
+    *,
+    now: float,
+    steps: Sequence[SimulateStep] = (),
 ) -> list[ServicePreview]:
     """Predict what happens to the services if `changes` are written now."""
-    end = _Simulation(snapshot, changes, frozenset(service_ids), now).settled()
+    end = _Simulation(snapshot, changes, frozenset(service_ids), now).settled(steps)
     return [_compare(snapshot, end, id) for id in sorted(service_ids)]
 
 
@@ -65,12 +71,12 @@ class _Simulation:
             self._drop_slot_order(id)
             self._raise_parallelism(id)
 
-    def settled(self) -> Snapshot:
+    def settled(self, steps: Sequence[SimulateStep]) -> Snapshot:
         """Run the simulation until nothing changes, and return the final snapshot."""
         for _ in range(ROUNDS_MAX):
             wake_times = [wake_at for id in sorted(self._service_ids) if (wake_at := self._decide(id)) is not None]
             before = self.snapshot
-            self._operate_on_volumes()
+            self._simulate_features(steps)
             self._schedule()
             self._apply(list(self._agent_changes()))
             if wake_times and self.snapshot is before:
@@ -96,10 +102,10 @@ class _Simulation:
             return None  # future scheduled runs are not predicted
         return self.now + 0.01 if plan.changes else plan.recheck_at
 
-    def _operate_on_volumes(self) -> None:
-        services = filter(None, map(self.snapshot.service, self._service_ids))
-        if any(has_cluster_mount(service.spec.task_template) for service in services):
-            self._apply(simulated_operations(self.snapshot, now=self.now, new_id=lambda: next(self._ids)))
+    def _simulate_features(self, steps: Sequence[SimulateStep]) -> None:
+        services = list(filter(None, map(self.snapshot.service, self._service_ids)))
+        for step in steps:
+            self._apply(step(self.snapshot, services, self.now, lambda: next(self._ids)))
 
     def _schedule(self) -> None:
         waiting = [

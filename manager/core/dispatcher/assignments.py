@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
-from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, encoded_jobs_on, relocated_volumes_on
+from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, relocated_volumes_on
 from pyswarm.manager.core.operations.registry_logins import logins_for
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.volumes.locations import volumes_of
@@ -114,11 +114,12 @@ def assignments_of(
     sent: Assignments = Assignments(),  # noqa: B008 - immutable
     held: Collection[str] = (),
     floating: FloatingAssignment | None = None,
+    jobs: Mapping[str, bytes] | None = None,
 ) -> Assignments:
     """Return the assignment set of a node: only its own tasks, never another node's.
 
     `sent` is an earlier set; tasks that have not changed since are reused from it. `held` are the ids of tasks that are
-    to stop, but whose stop must not be sent yet (release.py).
+    to stop, but whose stop must not be sent yet (release.py). Without `jobs`, the node keeps those that it was sent.
     """
     assigned_tasks = {}
     needs: dict[tuple[str, str], Dependency] = {}
@@ -137,8 +138,10 @@ def assignments_of(
             assigned_tasks[task.id] = assigned
             if task.is_live:
                 needs |= _dependencies_of(snapshot, assigned.revision.task_template)
-    for job_id, job in encoded_jobs_on(snapshot, node_id).items():
-        needs["volume_job", job_id] = Dependency("volume_job", job_id, job)
+    if jobs is None:
+        needs |= {key: need for key, need in sent.needs.items() if need.kind == "volume_job"}
+    else:
+        needs |= {("volume_job", id): Dependency("volume_job", id, job) for id, job in jobs.items()}
     for volume in relocated_volumes_on(snapshot, node_id):
         needs["volume", volume] = Dependency("volume", volume, "")
     for volume, service in service_volumes_on(snapshot, node_id):

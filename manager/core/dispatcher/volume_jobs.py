@@ -1,25 +1,14 @@
-"""Encode a node's volume jobs, and find the nodes whose jobs an event changes (pure)."""
+"""Find the volumes and images that move to a node, and the nodes whose volume jobs an event changes (pure)."""
 
 from collections.abc import Iterator
 
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
-from pyswarm.manager.features.volumes.jobs import can_run_jobs, jobs_on
 from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.objects import Node, Secret, Service
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation
-
-
-def encoded_jobs_on(snapshot: Snapshot, node_id: str) -> dict[str, bytes]:
-    """Return a node's jobs by id. Equal jobs have equal bytes, so that a resumed session is not sent them again."""
-    if not snapshot.ids_by(VolumeOperation, "node", node_id) and not snapshot.ids_by(ManagedVolume, "node", node_id):
-        return {}
-
-    if not can_run_jobs(snapshot, node_id):
-        return {}
-    return {job.id: job.SerializeToString(deterministic=True) for job in jobs_on(snapshot, node_id)}
 
 
 def relocated_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[str]:

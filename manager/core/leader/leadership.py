@@ -1,25 +1,25 @@
 """Run the leader's loops for exactly one term of leadership at a time. runner.py supervises them."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
+from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
+from pyswarm.manager.core.leader.loop import LeaderLoop
 from pyswarm.manager.core.leader.networks import clean_up_networks
 from pyswarm.manager.core.leader.offload import Offload, run_inline
 from pyswarm.manager.core.leader.roles import RoleChanges
 from pyswarm.manager.core.leader.runner import Loop, run_loops
+from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
+from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.core.operations.nodes import sync_manager_addresses
 from pyswarm.manager.raft.port import Consensus, Leadership, Member
-from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-
-_ORCHESTRATED_KINDS: Final[tuple[Kind, ...]] = ("service", "revision", "task")
-"""A removed service leaves its revisions and tasks behind, and the next leader may have to delete them."""
 
 
 async def during_leadership(
@@ -62,39 +62,30 @@ async def lead(
     entropy: Entropy,
     consensus: Consensus,
     failure_log: FailureLog,
+    hooks: Sequence[Hooks],
     offload: Offload = run_inline,
     extra_loops: Iterable[Loop] = (),
     wait_until_schedulable: Callable[[], Awaitable[object]] | None = None,
 ) -> None:
     """Run all of the leader's loops, and `extra_loops`, until cancelled.
 
-    The loops for services start with the first service, and the scheduler only after `wait_until_schedulable` has
-    returned. Long decisions are run through `offload`.
+    The scheduler starts only after `wait_until_schedulable` has returned. Long decisions are run through `offload`.
     """
 
-    async def orchestrate(_failures: LoopFailures) -> None:
-        loops = await load_orchestration(store)
-        await run_loops(loops(store, writer, clock, entropy, offload, wait_until_schedulable), failure_log)
+    async def schedule(failures: LoopFailures) -> None:
+        if wait_until_schedulable is not None:
+            await wait_until_schedulable()
+        await SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload).run(failures)
 
+    orchestrator = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload, hooks=hooks)
     core_loops = [
         Loop("roles", RoleChanges(store=store, writer=writer, consensus=consensus).run),
         Loop("networks", lambda _: clean_up_networks(store, writer)),
-        Loop("orchestrator", orchestrate),
+        Loop("orchestrator", orchestrator.run),
+        Loop("volume-owners", lambda _: maintain_volume_owners(store, writer, offload)),
+        Loop("scheduler", schedule),
     ]
     await run_loops([*core_loops, *extra_loops], failure_log)
-
-
-async def load_orchestration(store: Store) -> Callable[..., list[Loop]]:
-    """Wait until the cluster has a service, then import the orchestrator and the scheduler. Return `service_loops`.
-
-    Followers call this too. Importing at an election would delay the first write, and could mix the modules of two
-    releases on a node whose upgrade is installed but not yet started.
-    """
-    while not any(map((snapshot := store.view).count, _ORCHESTRATED_KINDS)):
-        await store.wait_for_change(snapshot.version, _ORCHESTRATED_KINDS)
-    from pyswarm.manager.core.leader.loop import service_loops
-
-    return service_loops
 
 
 async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: Writer) -> None:

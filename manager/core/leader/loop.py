@@ -7,7 +7,7 @@ harmless. Times at which a decision may change without a write are returned as `
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import chain
 
@@ -16,13 +16,11 @@ from msgspec.structs import replace
 from pyswarm.common.clock import RECHECK_SECONDS, Clock, JumpDetector
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
+from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.leader.dirty import DirtySet
 from pyswarm.manager.core.leader.failures import RETRY_FAILED_SECONDS, LoopFailures
 from pyswarm.manager.core.leader.offload import Offload
-from pyswarm.manager.core.leader.runner import Loop
-from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.core.leader.steps import log_decision
-from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.core.orchestrator.moves.overcommit import evict_overcommitted
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
@@ -77,12 +75,15 @@ class LeaderLoop:
 
     _failures: LoopFailures
 
-    def __init__(self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, offload: Offload) -> None:
+    def __init__(
+        self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, offload: Offload, hooks: Sequence[Hooks]
+    ) -> None:
         self._store = store
         self._writer = writer
         self._clock = clock
         self._entropy = entropy
         self._offload = offload
+        self._hooks = hooks
         self._spent_seconds = 0.0
         """The time that this round's decisions have taken so far."""
         self._tasks_since_yield = 0
@@ -227,7 +228,7 @@ class LeaderLoop:
         if service is not None and is_steady(snapshot, service):
             dirty.steady.add(service_id)
         elif service is not None:
-            plan = reconcile(snapshot, service, now=now, new_id=self._entropy.new_id)
+            plan = reconcile(snapshot, service, now=now, new_id=self._entropy.new_id, hooks=self._hooks)
         if not plan.changes:
             plan = plan + reap(snapshot, service_id, now=now)
         if plan.recheck_at is None:
@@ -283,23 +284,3 @@ def _estimated_tasks(snapshot: Snapshot, service_id: str) -> int:
     elif mode.replicated_job is not None:
         desired = mode.replicated_job.max_concurrent or mode.replicated_job.total_completions
     return max(existing, desired)
-
-
-def service_loops(
-    store: Store,
-    writer: Writer,
-    clock: Clock,
-    entropy: Entropy,
-    offload: Offload,
-    wait_until_schedulable: Callable[[], Awaitable[object]] | None,
-) -> list[Loop]:
-    async def schedule(failures: LoopFailures) -> None:
-        if wait_until_schedulable is not None:
-            await wait_until_schedulable()
-        await SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload).run(failures)
-
-    return [
-        Loop("orchestrator", LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload).run),
-        Loop("volume-owners", lambda _: maintain_volume_owners(store, writer, offload)),
-        Loop("scheduler", schedule),
-    ]

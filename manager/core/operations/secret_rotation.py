@@ -5,17 +5,17 @@ new one at the same path: by a rolling update, as for any change of their spec, 
 asks for that (in_place.py). Old versions stay as long as anything may need them (payload_removal.py).
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.manager.core.hooks import Hooks, checked
 from pyswarm.manager.core.operations.payload_removal import unused_versions
 from pyswarm.manager.core.operations.secrets import kind_of_payload, with_preconditions
 from pyswarm.manager.core.operations.services import changed_service
 from pyswarm.manager.core.references.payloads import Payload, config_versions, secret_versions, version_number
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
-from pyswarm.manager.features.routes.checks import finish_routes
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
@@ -39,7 +39,7 @@ class Rotation(Struct, frozen=True):
 
 
 def rotate_payload(
-    snapshot: Snapshot, payload: Payload, data: bytes, *, new_id: NewId, force: bool = False
+    snapshot: Snapshot, payload: Payload, data: bytes, *, new_id: NewId, hooks: Sequence[Hooks], force: bool = False
 ) -> tuple[Plan, Rotation]:
     """Create a new version with this content, move all users of older versions to it, and remove unused versions.
 
@@ -51,7 +51,7 @@ def rotate_payload(
     if newest.spec.data == data and not force:
         return Plan(), Rotation(newest)
     new_version = next_version(newest, data, new_id())
-    changes = list(finish_routes(snapshot, (Create(new_version),)))
+    changes = list(checked(hooks, snapshot, (Create(new_version),)))
     pending = snapshot.with_changes(changes, version=snapshot.version + 1)
     old_ids = {p.id for p in versions}
     users = {service.id: service for id in old_ids for service in snapshot.found_by(Service, "payload", id)}

@@ -4,6 +4,8 @@ Specs arrive validated (common/validation/specs.py). What depends on the rest of
 ports, networks and versions. Stacks are handled in stacks.py.
 """
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import SPEC_TEMPLATES, template_features
@@ -14,6 +16,7 @@ from pyswarm.common.specs.image_mounts import service_without_seeds
 from pyswarm.common.specs.volume_options import CLUSTER
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
+from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
@@ -30,8 +33,6 @@ from pyswarm.manager.core.references.proxy_network import (
 )
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
-from pyswarm.manager.features.routes.checks import finish_routes
-from pyswarm.manager.features.volumes.cluster.service_writes import with_cluster_volumes
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -49,7 +50,9 @@ from pyswarm.proto.model.spec import ServiceSpec, mounts_of, payload_ids_of
 from pyswarm.proto.model.states import UpdateState
 
 
-def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_sent: AsSent | None = None) -> Plan:
+def create_service(
+    snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, hooks: Sequence[Hooks], as_sent: AsSent | None = None
+) -> Plan:
     """Raises AlreadyExists when the name or a port is taken."""
     spec = with_networks(snapshot, with_references(snapshot, spec))
     existing = snapshot.service_by_name(spec.name)
@@ -61,8 +64,7 @@ def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_s
         )
     pending, network = prepare_proxy_network(snapshot, (spec,))
     service = replace(new_service(pending, spec, new_id), as_sent=_storable(snapshot, as_sent))
-    created = finish_routes(snapshot, (*created_service(snapshot, service), *network))
-    changes = with_preconditions(snapshot, with_cluster_volumes(snapshot, created))
+    changes = _completed(snapshot, (*created_service(snapshot, service), *network), hooks)
     return Plan(changes, why=f"service {spec.name} was created")
 
 
@@ -95,6 +97,7 @@ def update_service(
     version: int,
     spec: ServiceSpec,
     *,
+    hooks: Sequence[Hooks],
     rollback: bool = False,
     as_sent: AsSent | None = None,
     has_login: bool = False,
@@ -126,8 +129,7 @@ def update_service(
         return Plan((), why=f"service {spec.name} is unchanged")
     pending, network = prepare_proxy_network(snapshot, (spec,))
     changed = changed_service(pending, service, spec, rollback=rollback, as_sent=_storable(snapshot, as_sent))
-    changes = with_cluster_volumes(snapshot, finish_routes(snapshot, (*changed, *restored, *network)))
-    return Plan(with_preconditions(snapshot, changes), why=f"service {spec.name} was updated")
+    return Plan(_completed(snapshot, (*changed, *restored, *network), hooks), why=f"service {spec.name} was updated")
 
 
 def with_proxy_network_kept(service: Service, spec: ServiceSpec) -> ServiceSpec:
@@ -142,6 +144,13 @@ def with_proxy_network_kept(service: Service, spec: ServiceSpec) -> ServiceSpec:
     can_stay = (old.networks, old.placement.constraints) == (new.networks, new.placement.constraints)
     should_stay = service.spec.endpoint_spec.routes or with_in_place_files(old, new) == new
     return with_proxy_network(spec) if can_stay and should_stay else spec
+
+
+def _completed(snapshot: Snapshot, changes: Sequence[Change], hooks: Sequence[Hooks]) -> tuple[Change, ...]:
+    """Return a service's changes with their preconditions, and with what the features add."""
+    changes = checked(hooks, snapshot, changes)
+    resources = [step.change for step in resource_steps(hooks, snapshot, changes)]
+    return with_preconditions(snapshot, (*changes, *resources))
 
 
 def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:

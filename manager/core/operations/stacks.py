@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.platforms import admits_platform, has_same_images, reusable_platforms, with_platforms
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
+from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.networks import NetworkStep
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import base_name
@@ -42,11 +43,8 @@ from pyswarm.manager.core.operations.stack_payloads import (
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
-from pyswarm.manager.core.references.proxy_network import has_routes_after, prepare_proxy_network, routed_services
+from pyswarm.manager.core.references.proxy_network import has_routes_after, prepare_proxy_network
 from pyswarm.manager.core.tasks.replica_count import desired_replicas, with_current_count
-from pyswarm.manager.features.routes.checks import finish_routes
-from pyswarm.manager.features.routes.option_guards import with_current_protection
-from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -99,6 +97,7 @@ def apply_stack(
     prune: bool,
     options: DeployOptions = _NO_OPTIONS,
     new_id: NewId,
+    hooks: Sequence[Hooks],
 ) -> StackDecision:
     """Create, update and (with `prune`) remove services so that the stack matches `specs`.
 
@@ -126,7 +125,15 @@ def apply_stack(
     )
     steps = apply_payloads(snapshot, payloads, policy, new_id=new_id)
     changes, outcome, view = _plan_deploy(
-        snapshot, name, specs, steps, networks, to_remove=to_remove, recreated=options.recreated_services, new_id=new_id
+        snapshot,
+        name,
+        specs,
+        steps,
+        networks,
+        to_remove=to_remove,
+        recreated=options.recreated_services,
+        new_id=new_id,
+        hooks=hooks,
     )
     if prune:
         network_names = _names_of(networks)
@@ -147,7 +154,9 @@ def apply_stack(
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
 
 
-def rollback_stack(snapshot: Snapshot, name: str, *, undo: bool = False, new_id: NewId) -> StackDecision:
+def rollback_stack(
+    snapshot: Snapshot, name: str, *, undo: bool = False, new_id: NewId, hooks: Sequence[Hooks]
+) -> StackDecision:
     """Roll the stack back to before its last deploy. A second rollback undoes the first.
 
     With `undo`, an undoable deploy is forgotten instead, and a second rollback goes further back. Its passwords and
@@ -170,11 +179,11 @@ def rollback_stack(snapshot: Snapshot, name: str, *, undo: bool = False, new_id:
         with_current_count(snapshot, service, spec) if (service := snapshot.service_by_name(spec.name)) else spec
         for spec in stack.previous
     ]
-    if undo and (routed := [service for service in routed_services(snapshot) if service.stack == name]):
-        specs = with_current_protection(snapshot, routed, specs)
+    for each in hooks if undo else ():
+        specs = list(each.revert_stack(snapshot, name, specs)) if each.revert_stack else specs
     steps = list(restore_payloads(snapshot, stack.replaced_payloads, new_id=new_id))
     changes, outcome, view = _plan_deploy(
-        snapshot, name, specs, steps, stack.previous_networks, to_remove=to_remove, new_id=new_id
+        snapshot, name, specs, steps, stack.previous_networks, to_remove=to_remove, new_id=new_id, hooks=hooks
     )
     added = _names_of(stack.networks) - _names_of(stack.previous_networks)
     obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() in added]
@@ -247,6 +256,7 @@ def _plan_deploy(
     to_remove: Collection[Service],
     recreated: Collection[str] = (),
     new_id: NewId,
+    hooks: Sequence[Hooks],
 ) -> tuple[list[Change], list[StackChange], Snapshot]:
     """Return the changes, the outcome to show to the user, and the resulting snapshot."""
     changes: list[Change] = []
@@ -276,10 +286,11 @@ def _plan_deploy(
         changes += step
         outcome.append(stack_change)
         view = view.with_changes(step, version=snapshot.version + 1)
-    changes = list(finish_routes(snapshot, changes))
-    for volume, action, change in cluster_volume_steps(snapshot, changes):
-        changes.append(change)
-        outcome.append(StackChange(volume.id, volume.name, action, "volume"))
+    # Checked as a whole, so that routes and ports can move between the services of one deploy.
+    changes = list(checked(hooks, snapshot, changes))
+    for resource in resource_steps(hooks, snapshot, changes):
+        changes.append(resource.change)
+        outcome.append(StackChange(resource.id, resource.name, resource.action, resource.kind))
     return changes, outcome, view
 
 

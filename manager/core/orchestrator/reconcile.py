@@ -10,7 +10,7 @@ and its predecessor in the slot has stopped. Stop-first updates and restarts wor
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.core.orchestrator.jobs import reconcile_job
 from pyswarm.manager.core.orchestrator.moves.drain import decide_moves, reason_to_move
@@ -83,19 +84,22 @@ STOP_WAIT_SECONDS = 60.0
 """How long a replacement waits for its predecessor on a live node to stop (SwarmKit restart.go)."""
 
 
-def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
-    """Return the next changes of one service. Repeated calls on the result converge after a few rounds."""
-    plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now=now, new_id=new_id), now=now)
+def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId, hooks: Sequence[Hooks] = ()) -> Plan:
+    """Return the next changes of one service. Repeated calls on the result converge after a few rounds.
+
+    Only an automatic rollback calls `hooks`, so a caller that does not write the plan may leave them out.
+    """
+    plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now, new_id, hooks), now=now)
     location_changes = record_volume_locations(snapshot, service)
     return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan
 
 
-def _plan_tasks(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+def _plan_tasks(snapshot: Snapshot, service: Service, now: float, new_id: NewId, hooks: Sequence[Hooks]) -> Plan:
     if service.spec.schedule is not None:
         return reconcile_scheduled(snapshot, service, now=now, new_id=new_id)
     if service.spec.mode.is_job:
         return reconcile_job(snapshot, service, now=now, new_id=new_id)
-    decision = _Pass(snapshot, service, now, new_id)
+    decision = _Pass(snapshot, service, now, new_id, hooks)
     plan = decision.plan()
     decision.table.free()
     return plan
@@ -104,11 +108,12 @@ def _plan_tasks(snapshot: Snapshot, service: Service, *, now: float, new_id: New
 class _Pass:
     """One reconciliation pass. It tracks the tasks as they will be after the changes decided so far."""
 
-    def __init__(self, snapshot: Snapshot, service: Service, now: float, new_id: NewId) -> None:
+    def __init__(self, snapshot: Snapshot, service: Service, now: float, new_id: NewId, hooks: Sequence[Hooks]) -> None:
         self.snapshot = snapshot
         self.service = service
         self.now = now
         self.new_id = new_id
+        self.hooks = hooks
         self.policy = service.spec.task_template.restart_policy
         self.is_pinned = is_pinned_to_data(snapshot, service)
         self.has_cluster_volumes = has_cluster_mount(service.spec.task_template)
@@ -442,7 +447,9 @@ class _Pass:
         waiting = {key: why for key, slot in slots.items() if (why := self._why_update_waits(slot, removal))}
         if waiting:
             slots = dict(sorted(slots.items(), key=lambda item: item[0] in waiting))
-        step = decide_update(self.snapshot, self.service, slots, now=self.now, was_adopted=self.has_adopted_version)
+        step = decide_update(
+            self.snapshot, self.service, slots, now=self.now, hooks=self.hooks, was_adopted=self.has_adopted_version
+        )
         reasons = [waiting[slot.key] for slot in step.replace if slot.key in waiting]
         status = step.service.update_status
         if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):

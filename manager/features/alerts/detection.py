@@ -165,10 +165,10 @@ class Detector:
             now=now,
         )
         await run_sliced(steps, sources.clock)
-        usage = await dispatcher.usage.summary()
+        usage = await sources.usage.collector.summary()
         monotonic = sources.clock.monotonic()
         self._failures.record({"leader": dict(sources.counters.outcomes.failures)}, now=monotonic)
-        self._oom_kills.record({"leader": dict(dispatcher.usage.oom_kills.totals)}, now=monotonic)
+        self._oom_kills.record({"leader": dict(sources.usage.collector.oom_kills.totals)}, now=monotonic)
         changes = sources.counters.leader_changes_within(WINDOW_SECONDS)
         failures, oom_kills = self._failures, self._oom_kills
         return chain(

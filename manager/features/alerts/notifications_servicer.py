@@ -17,9 +17,10 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.notifications import SEVERITIES, Destination, Silence
 from pyswarm.proto.v1 import notifications_pb2 as pb
+from pyswarm.proto.v1 import notifications_pb2_grpc
 
 
-class NotificationsServicer:
+class NotificationsServicer(notifications_pb2_grpc.NotificationsServicer):
     def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
         self._store = store
         self._writer = writer

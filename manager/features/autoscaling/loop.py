@@ -1,4 +1,4 @@
-"""The leader's loop that adjusts the replica counts of autoscaled services. orchestrator/autoscale.py decides.
+"""The leader's loop that adjusts the replica counts of autoscaled services. decision.py decides.
 
 While no service is autoscaled, the loop has no timer: it waits for the first `Scale` to be stored.
 """
@@ -21,7 +21,14 @@ class Autoscaler:
     """Runs for one term of leadership."""
 
     def __init__(
-        self, *, store: Store, writer: Writer, clock: Clock, usage: UsageSource, offload: Offload = run_inline
+        self,
+        statuses: dict[str, AutoscaleStatus],
+        *,
+        store: Store,
+        writer: Writer,
+        clock: Clock,
+        usage: UsageSource,
+        offload: Offload = run_inline,
     ) -> None:
         self._store = store
         self._writer = writer
@@ -29,7 +36,7 @@ class Autoscaler:
         self._usage = usage
         self._offload = offload
         self._states: dict[str, AutoscaleState] = {}
-        self.statuses: dict[str, AutoscaleStatus] = {}
+        self.statuses = statuses
         """The last decision on each service, by its id."""
 
     async def run(self, failures: LoopFailures) -> None:

@@ -35,13 +35,13 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
 from pyswarm.proto.model.volumes import VolumeOperation
 from pyswarm.proto.v1 import backup_targets_pb2 as pb
-from pyswarm.proto.v1 import volumes_pb2
+from pyswarm.proto.v1 import backup_targets_pb2_grpc, volumes_pb2
 
 CALLS_MAX: Final = 4
 """The limit on concurrent calls, for admins and others separately. Each runs restic, which holds an index in memory."""
 
 
-class TargetBackupsServicer:
+class TargetBackupsServicer(backup_targets_pb2_grpc.TargetBackupsServicer):
     def __init__(
         self, *, store: Store, writer: Writer, consensus: Consensus, recorder: Recorder, clock: Clock, entropy: Entropy
     ) -> None:

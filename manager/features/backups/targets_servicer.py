@@ -16,12 +16,13 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.v1 import backup_targets_pb2 as pb
+from pyswarm.proto.v1 import backup_targets_pb2_grpc
 
 CHECK_TIMEOUT_SECONDS: Final = 60.0
 """Without this timeout, restic would retry an unreachable store for up to 15 minutes."""
 
 
-class BackupTargetsServicer:
+class BackupTargetsServicer(backup_targets_pb2_grpc.BackupTargetsServicer):
     def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
         self._store = store
         self._writer = writer

@@ -19,7 +19,6 @@ from pyswarm.manager.histogram import BOUNDS_SECONDS, Histogram
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Leadership
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.codec.errors import ERROR_STATUSES
 from pyswarm.proto.v1 import metrics_pb2 as pb
 
 PAUSE_SECONDS: Final = 0.1
@@ -30,11 +29,10 @@ _LEADER_CHANGE_TIMES_MAX: Final = 16
 
 
 class ManagerCounters:
-    def __init__(self, store: Store, failure_log: FailureLog) -> None:
+    def __init__(self, store: Store, failure_log: FailureLog, requests: Counter[int]) -> None:
         self._store = store
         self.failure_log = failure_log
-        self.requests: Counter[int] = Counter(dict.fromkeys((0, *ERROR_STATUSES), 0))
-        """By gRPC status number. The listeners' auth interceptors increment it."""
+        self._requests = requests
         self.outcomes = Outcomes()
         """Starts from zero in each term. Prometheus would mistake a count from an earlier term for new failures."""
         self._leader_changes = 0
@@ -56,8 +54,8 @@ class ManagerCounters:
             leader_changes=self._leader_changes,
             memory_bytes=stat.field(_RSS_PAGES_FIELD) * os.sysconf("SC_PAGE_SIZE") if stat is not None else None,
             relay_bytes=relay_bytes,
-            requests={STATUS_CODES[status].name: count for status, count in self.requests.items()},
             failures=Counter(failure.feature for failure in self.failure_log.current(self._store.view)),
+            requests={STATUS_CODES[status].name: count for status, count in self._requests.items()},
             commit=_histogram_message(timings.commit),
             fsync=_histogram_message(timings.fsync),
             loop_lag=_histogram_message(timings.loop_lag),

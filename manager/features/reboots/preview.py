@@ -16,6 +16,7 @@ from pyswarm.manager.core.orchestrator.moves.drain import starts_first
 from pyswarm.manager.core.volumes.locations import keeps_data
 from pyswarm.manager.features.reboots.checks import ClusterHealth
 from pyswarm.manager.features.reboots.requests import start
+from pyswarm.manager.features.volumes.cluster.explanation import simulated_operations
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Attachment, Node, Service
@@ -33,7 +34,8 @@ def outages(
     services = {service.id: service for service in filter(None, map(snapshot.service, service_ids))}
     lines = [f"job {s.spec.name} runs here, and is waited for" for s in services.values() if s.spec.mode.is_job]
     lasting_ids = [id for id, service in services.items() if not service.spec.mode.is_job]
-    for preview in forecast(snapshot.with_changes(changes, version=snapshot.version + 1), (), lasting_ids, now=now):
+    after = snapshot.with_changes(changes, version=snapshot.version + 1)
+    for preview in forecast(after, (), lasting_ids, now=now, steps=[simulated_operations]):
         service = services[preview.service_id]
         lines += (f"service {service.spec.name} {effect}" for effect in _effects(service, preview))
     attachments = snapshot.found_by(Attachment, "node", node.id)

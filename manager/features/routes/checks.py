@@ -35,6 +35,8 @@ HOSTS_MAX: Final = 1000
 
 def check_routes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
     """Raise if `changes` break a rule. Return the proxy's removal if they take its ports and leave no route."""
+    if not (has_routes(snapshot) or any(map(_writes_routes, changes)) or proxy_service(snapshot)):
+        return ()
     written = [change.object for change in changes if isinstance(change, Create | Update)]
     services = {obj.id: obj for obj in written if isinstance(obj, Service) and _affects_routes(snapshot, obj)}
     secret_ids = {obj.id for obj in written if isinstance(obj, Secret)}
@@ -105,17 +107,6 @@ def encrypted_network_of(snapshot: Snapshot, service: Service) -> Network | None
     """Return one of the encrypted networks that the user has put a service on."""
     networks = networks_of(snapshot, service.spec.task_template)
     return next((n for n in networks if n.spec.is_encrypted and n.id != PROXY_NETWORK_ID), None)
-
-
-def finish_routes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
-    """Check the routes as they will be after `changes`. Return the changes, and any that must be written with them.
-
-    Raises AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted.
-    """
-    if not (has_routes(snapshot) or any(map(_writes_routes, changes)) or proxy_service(snapshot)):
-        return tuple(changes)
-
-    return (*changes, *check_routes(snapshot, changes))
 
 
 def _writes_routes(change: Change) -> bool:

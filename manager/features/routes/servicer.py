@@ -40,11 +40,11 @@ from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.route_traffic import RouteTraffic
 from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, Proxy, ProxySpec
-from pyswarm.proto.v1 import logs_pb2, types_pb2
+from pyswarm.proto.v1 import logs_pb2, routes_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import routes_pb2 as pb
 
 
-class RoutesServicer:
+class RoutesServicer(routes_pb2_grpc.RoutesServicer):
     def __init__(
         self,
         *,

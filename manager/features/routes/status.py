@@ -81,10 +81,12 @@ def reload_seconds(snapshot: Snapshot, *, now: float) -> float:
     return max(0.0, _RELOAD_SECONDS - max(0.0, now - changed_at))
 
 
-def with_route_facts(snapshot: Snapshot, explanation: Explanation, *, now: float) -> Explanation:
+def with_route_facts(snapshot: Snapshot, explanation: Explanation, now: float) -> Explanation:
     """Add a service's routes to its explanation, those with a problem first."""
     service = snapshot.service(explanation.id)
-    in_stack = [item for item in all_routes(snapshot) if service is not None and item.service.stack == service.stack]
+    if service is None or not service.spec.endpoint_spec.routes:
+        return explanation
+    in_stack = [item for item in all_routes(snapshot) if item.service.stack == service.stack]
     routes = [item.route for item in with_shared_certificates(snapshot, in_stack) if item.service.id == explanation.id]
     statuses = [(route, certificate_status(snapshot, route, now=now)) for route in routes]
     explained = sorted(statuses, key=lambda item: not (item[1] and item[1].error))[:EXPLAINED_ROUTES_MAX]

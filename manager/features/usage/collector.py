@@ -11,6 +11,7 @@ from typing import Final
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.usage_rows import SAMPLE_BYTES_MAX, TaskRow, sample_period_seconds, unpack_columns
+from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.features.usage.history import STEP_SECONDS, History
 from pyswarm.manager.features.usage.oom_kills import OomKillCounter
 from pyswarm.manager.features.usage.port import MeanUsage
@@ -18,6 +19,7 @@ from pyswarm.manager.features.usage.samples import EvaluationTime, ReceivedSampl
 from pyswarm.manager.features.usage.summary import ServiceSummary, Steps, Summary, summarize
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.time_slices import run_sliced
+from pyswarm.proto.errors import Unavailable
 
 log = get_logger(__name__)
 
@@ -25,8 +27,35 @@ REUSE_SECONDS_PER_TASK: Final = 0.0001
 """How long a summary is reused, up to one sample period: 15 s for 150,000 tasks, negligible in a small cluster."""
 
 
+class LeaderUsage:
+    """Holds the collector of the current term. Implements `UsageSource`."""
+
+    def __init__(self) -> None:
+        self._collector: UsageCollector | None = None
+
+    def begin_term(self, dispatcher: Dispatcher, clock: Clock) -> "UsageCollector":
+        self._collector = UsageCollector(
+            store=dispatcher.store, clock=clock, heartbeat_period_seconds=lambda: dispatcher.nodes.period_seconds
+        )
+        dispatcher.on_usage = self._collector.receive
+        return self._collector
+
+    def end_term(self) -> None:
+        self._collector = None
+
+    @property
+    def collector(self) -> "UsageCollector":
+        """Raises Unavailable unless this manager leads."""
+        if self._collector is None:
+            raise Unavailable("this manager is not currently the leader", remedy="Try again in a moment.")
+        return self._collector
+
+    async def mean_usage(self, service_id: str) -> Mapping[str, MeanUsage]:
+        return await self.collector.mean_usage(service_id)
+
+
 class UsageCollector:
-    """Implements `UsageSource`. Lives for one term of leadership."""
+    """Lives for one term of leadership."""
 
     def __init__(self, *, store: Store, clock: Clock, heartbeat_period_seconds: Callable[[], float]) -> None:
         self.history = History()

@@ -1,33 +1,26 @@
 """gRPC servicer of the Usage service. Only the leader has samples, so other managers forward these calls."""
 
-from collections.abc import Callable
 from math import nan
 from typing import Any
 
 from pyswarm.common.clock import Clock, wall_offset
 from pyswarm.manager.api.caller import caller_rights
-from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.features.usage.collector import UsageCollector
+from pyswarm.manager.features.usage.collector import LeaderUsage, UsageCollector
 from pyswarm.manager.features.usage.history import POINTS_MAX, STEP_SECONDS
 from pyswarm.manager.features.usage.query import UsageQuery, find_named
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.time_slices import run_sliced
-from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import usage_pb2 as pb
 from pyswarm.proto.v1 import usage_pb2_grpc
 
 
 class UsageServicer(usage_pb2_grpc.UsageServicer):
-    """`dispatcher` returns None unless this manager is the leader."""
-
-    def __init__(
-        self, *, store: Store, consensus: Consensus, clock: Clock, dispatcher: Callable[[], "Dispatcher | None"]
-    ) -> None:
+    def __init__(self, *, store: Store, consensus: Consensus, clock: Clock, usage: LeaderUsage) -> None:
         self._store = store
         self._consensus = consensus
         self._clock = clock
-        self._dispatcher = dispatcher
+        self._usage = usage
 
     async def GetUsage(self, request: pb.GetUsageRequest, context: Any) -> pb.GetUsageResponse:
         collector = await self._collector()
@@ -57,6 +50,4 @@ class UsageServicer(usage_pb2_grpc.UsageServicer):
     async def _collector(self) -> UsageCollector:
         """A leader that has lost its quorum must not answer: its nodes may report to a new leader."""
         await self._consensus.read_barrier()
-        if (dispatcher := self._dispatcher()) is None:
-            raise Unavailable("this manager is not currently the leader", remedy="Try again in a moment.")
-        return dispatcher.usage
+        return self._usage.collector

@@ -56,6 +56,14 @@ class CleanupJob(NamedTuple):
     copy: VolumeCopy | None
 
 
+def encoded_jobs_on(snapshot: Snapshot, node_id: str) -> dict[str, bytes]:
+    """Return a node's jobs by id. Equal jobs have equal bytes, so that a resumed session is not sent them again."""
+    has_records = snapshot.ids_by(VolumeOperation, "node", node_id) or snapshot.ids_by(ManagedVolume, "node", node_id)
+    if not has_records or not can_run_jobs(snapshot, node_id):
+        return {}
+    return {job.id: job.SerializeToString(deterministic=True) for job in jobs_on(snapshot, node_id)}
+
+
 def jobs_on(snapshot: Snapshot, node_id: str) -> tuple[pb.VolumeJob, ...]:
     """Return the node's jobs as they are sent to it, with credentials and passwords."""
     return (*(_message(snapshot, job) for job in assigned_jobs(snapshot, node_id)), *standby_jobs(snapshot, node_id))

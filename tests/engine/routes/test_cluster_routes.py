@@ -13,6 +13,7 @@ import pytest
 from lib.builders import a_network, a_node, a_service_spec, with_overlay
 from lib.docker_api.client import EngineClient, EngineResponse, running_engine
 from lib.fakes.live_manager import LiveManager, live_manager
+from lib.features import create_service
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.json_object import JsonObject
@@ -20,7 +21,6 @@ from pyswarm.common.node.addresses import InterfaceAddress
 from pyswarm.common.node.node_record import NodeRecord, Role, to_json
 from pyswarm.common.values.logins import password_login
 from pyswarm.engine.routes.cluster.addresses import parse_addresses
-from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL, Scale, Service

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from lib.builders import a_cluster, a_service_spec
 from lib.cluster_sim.agent import SimAgent
 from lib.cluster_sim.simulation import Simulation
+from lib.features import create_service
 
-from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.store.changes import Create
 
 REPLICAS = 7

@@ -22,6 +22,7 @@ from lib.cluster_sim.agent import BROKEN, UNWELL, AgentTask, SimAgent
 from lib.cluster_sim.invariants import InvariantBroken, InvariantChecker
 from lib.cluster_sim.network_invariants import NetworkChecker
 from lib.entropy import SeededEntropy
+from lib.features import FEATURES, create_service, update_service
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.virtual_time import VirtualLoop
 from lib.strict_failures import StrictFailureLog
@@ -32,7 +33,6 @@ from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.operations.networks import create_network
-from pyswarm.manager.core.operations.services import create_service, update_service
 from pyswarm.manager.core.orchestrator.slots import slot_key
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
@@ -222,7 +222,12 @@ class Simulation:
     def _lead(self, *, after_outage: bool = False) -> None:
         self.writer = self._new_writer()
         edge = self.edge = Dispatcher(
-            store=self.store, writer=self.writer, clock=self.clock, entropy=self.entropy, after_outage=after_outage
+            store=self.store,
+            writer=self.writer,
+            clock=self.clock,
+            entropy=self.entropy,
+            after_outage=after_outage,
+            hooks=FEATURES,
         )
         leading = lead(
             store=self.store,
@@ -233,6 +238,7 @@ class Simulation:
             offload=self._decide_in_thread,
             failure_log=StrictFailureLog(),
             extra_loops=[Loop("dispatcher", lambda failures: edge.run(failures.log), is_vital=True)],
+            hooks=FEATURES,
         )
         self._leading = asyncio.create_task(leading)
         self._leading.add_done_callback(self._ended)

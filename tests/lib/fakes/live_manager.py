@@ -13,6 +13,7 @@ from threading import Thread
 from typing import Any, TypeVar
 
 from lib.builders import a_cluster
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from lib.strict_failures import StrictFailureLog
 from lib.timeouts import TIMEOUT_SECONDS
@@ -27,7 +28,6 @@ from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
-from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.formats import FORMAT
@@ -104,6 +104,7 @@ class LiveManager:
             clock=SYSTEM_CLOCK,
             entropy=SYSTEM_ENTROPY,
             runtime_socket=path.with_name("runtime.sock"),
+            features=FEATURES,
         )
         networks = NetworksServicer(
             store=self.store, writer=self.writer, consensus=self.consensus, entropy=SYSTEM_ENTROPY
@@ -113,7 +114,7 @@ class LiveManager:
             lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
         ]
         if serves_needs:
-            needs = NeedsServicer(self.store, PathQueries(lambda *_: False, SYSTEM_ENTROPY), PoolReports())
+            needs = NeedsServicer(self.store, PathQueries(lambda *_: False, SYSTEM_ENTROPY), FEATURES)
             served.append(lambda s: needs_pb2_grpc.add_NeedsServicer_to_server(needs, s))
         server = await serve_unix(path, served)
         leading = lead(
@@ -124,6 +125,7 @@ class LiveManager:
             consensus=self.consensus,
             failure_log=StrictFailureLog(),
             extra_loops=[Loop("agents", lambda _: self._agents())],
+            hooks=FEATURES,
         )
         tasks = [asyncio.create_task(leading)]
         started.set_result(stop)

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from lib.entropy import SeededEntropy
+from lib.features import FEATURES
 from lib.network.expected_views import ALL_KINDS
 from lib.raft.single_node import SingleNodeConsensus
 from lib.strict_failures import StrictFailureLog
@@ -73,7 +74,9 @@ class Leader:
     async def lead(self, clock: Clock | None = None) -> None:
         """Be a new leader: the sessions with the one before end."""
         await self.stop()
-        self.edge = Dispatcher(store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy)
+        self.edge = Dispatcher(
+            store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy, hooks=FEATURES
+        )
         self._running.append(self._group.create_task(self.edge.run(StrictFailureLog())))
         await asyncio.sleep(0)
 

@@ -7,10 +7,10 @@ from lib.cluster_volume_world import PER_SLOT, cluster, with_pool
 from lib.shapes.parts import NOW, Work, nodes, reconciled, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.api.explain.cluster_volumes import explain_cluster_volumes, simulated_operations
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.features.volumes.cluster.explanation import explain_cluster_volumes, simulated_operations
 from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import Node, Service
@@ -41,7 +41,7 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     service, count, places = _database(size)
     snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, count), _volumes(count, ""))
-    return partial(simulated_operations, snapshot, now=NOW, new_id=lambda: "id")
+    return partial(simulated_operations, snapshot, list(snapshot.services()), NOW, lambda: "id")
 
 
 @shape(place_on_cluster_volumes, "all volumes are on one node")

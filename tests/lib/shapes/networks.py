@@ -14,6 +14,7 @@ from lib.builders import (
     counting_ids,
     with_overlay,
 )
+from lib.features import FEATURES
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
@@ -115,7 +116,9 @@ def _(size: int) -> Work:
     specs = [a_service_spec(f"s{n}", labels=OF_SHOP, networks=(f"net{n}",)) for n in range(size)]
     new_id = partial(next, counting_ids())
     snapshot = Snapshot.of(replace(a_cluster(spec=ClusterSpec(subnet_size=SMALL)), format=FORMAT), version=1)
-    return cold(partial(apply_stack, snapshot, "shop", specs, networks=networks, prune=True, new_id=new_id))
+    return cold(
+        partial(apply_stack, snapshot, "shop", specs, networks=networks, prune=True, new_id=new_id, hooks=FEATURES)
+    )
 
 
 @shape(apply_stack, "all services on one network, of which they fill more than half")
@@ -124,7 +127,9 @@ def _(size: int) -> Work:
     (filled,) = network_for(len(specs)).subnets
     networks = [NetworkSpec("net", subnets=(replace(filled, aux_addresses={}),))]
     new_id = partial(next, counting_ids())
-    return partial(apply_stack, snapshot_of(), "shop", specs, networks=networks, prune=False, new_id=new_id)
+    return partial(
+        apply_stack, snapshot_of(), "shop", specs, networks=networks, prune=False, new_id=new_id, hooks=FEATURES
+    )
 
 
 @shape(check_no_implicit_detach, "a stack of many services that never had a network")
@@ -148,7 +153,7 @@ def _(size: int) -> Work:
     snapshot = snapshot_of(
         [a_network("net", WIDE, is_going=True), service, a_revision(WEB), a_revision(service)], *running(size)
     )
-    return partial(update_service, snapshot, "web", 0, service.spec, rollback=True)
+    return partial(update_service, snapshot, "web", 0, service.spec, rollback=True, hooks=FEATURES)
 
 
 @shape(remove_network, "its tasks are stopping")

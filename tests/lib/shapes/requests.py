@@ -4,6 +4,7 @@ from functools import partial
 from typing import Any
 
 from lib.builders import a_node, a_port, a_revision, a_service, a_service_spec, counting_ids
+from lib.features import FEATURES
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
@@ -124,7 +125,7 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     many = [a_service(f"s{n:06}", ports=(a_port(n + 1),)) for n in range(size)]
     spec = a_service_spec("s000000", image="registry.lab:5000/web:2", ports=(a_port(1),))
-    return partial(update_service, snapshot_of(many, map(a_revision, many)), "s000000", 0, spec)
+    return partial(update_service, snapshot_of(many, map(a_revision, many)), "s000000", 0, spec, hooks=FEATURES)
 
 
 @shape(pause_or_resume_update, "of a service with many tasks")

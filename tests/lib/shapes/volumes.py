@@ -11,7 +11,7 @@ from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.explain.volume_waits import single_node_remedies
 from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
-from pyswarm.manager.core.dispatcher.volume_jobs import encoded_jobs_on, nodes_with_changed_jobs
+from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
 from pyswarm.manager.core.orchestrator.volume_records import record_volume_locations
 from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold
 from pyswarm.manager.core.scheduler.schedule import schedule
@@ -23,6 +23,7 @@ from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
 from pyswarm.manager.features.volumes.cluster.space import limit_warnings
 from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
+from pyswarm.manager.features.volumes.jobs import encoded_jobs_on
 from pyswarm.manager.features.volumes.sets import choose_destination
 from pyswarm.manager.features.volumes.stack_volumes import stack_volumes
 from pyswarm.manager.features.volumes.transitions import advance, prune_operations

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_service_spec
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
@@ -36,7 +37,9 @@ async def writer(store: Store) -> Writer:
 @pytest.fixture
 async def control(store: Store, writer: Writer) -> ControlServicer:
     consensus = SingleNodeConsensus(store)
-    return ControlServicer(store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
+    return ControlServicer(
+        store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY, features=FEATURES
+    )
 
 
 def publishing(name: str, port: int = 0) -> pb.CreateServiceRequest:

@@ -1,6 +1,7 @@
 """A manager's info warns of held evictions."""
 
 from lib.builders import FakeClock, a_cluster, a_node
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
@@ -18,7 +19,9 @@ async def test_info_warns_of_silent_nodes_also_without_a_quorum() -> None:
     store, clock = Store(), FakeClock()
     consensus = SingleNodeConsensus(store)
     writer = Writer(consensus, store, clock=clock, entropy=SYSTEM_ENTROPY)
-    control = ControlServicer(store=store, writer=writer, consensus=consensus, clock=clock, entropy=SYSTEM_ENTROPY)
+    control = ControlServicer(
+        store=store, writer=writer, consensus=consensus, clock=clock, entropy=SYSTEM_ENTROPY, features=FEATURES
+    )
     await writer.write([Create(a_cluster(version=0)), Create(a_node("n1", version=0))])
     assert not (await control.GetInfo(pb.GetInfoRequest(), None)).warnings
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.entropy import ID_LENGTH, SYSTEM_ENTROPY
@@ -76,7 +77,7 @@ async def test_all_tasks_are_sorted_off_the_event_loop(monkeypatch: pytest.Monke
     writer = Writer(consensus, store, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
     await writer.write([Create(a_cluster(version=0)), Create(a_task(version=0))])
     control = ControlServicer(
-        store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY
+        store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY, features=FEATURES
     )
     tasks, threads = Snapshot.tasks, set()
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec
 from lib.complexity.growth import GROWTH_MAX, growth
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
@@ -25,7 +26,6 @@ from pyswarm.manager.api.explain.host_paths import (
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.path_queries import PathQueries
-from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -170,7 +170,7 @@ async def cluster_of(**nodes: str) -> AsyncIterator[Callable[[], Any]]:
     async with asyncio.TaskGroup() as group:
         for node_id, kind in nodes.items():
             group.create_task(listen(node_id, kind))
-        yield partial(ask, NeedsServicer(store, broker.questions, PoolReports()))
+        yield partial(ask, NeedsServicer(store, broker.questions, FEATURES))
         broker.end_all()
 
 

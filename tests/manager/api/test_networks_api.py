@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec, with_overlay
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from lib.strict_failures import StrictFailureLog
 from lib.timeouts import TIMEOUT_SECONDS
@@ -42,7 +43,7 @@ class Manager:
         self.parts: dict[str, Any] = {
             "store": self.store, "writer": self.writer, "consensus": consensus, "entropy": SYSTEM_ENTROPY,
         }  # fmt: skip
-        self.control = ControlServicer(clock=SYSTEM_CLOCK, **self.parts)
+        self.control = ControlServicer(clock=SYSTEM_CLOCK, **self.parts, features=FEATURES)
         self.networks = NetworksServicer(**self.parts)
 
     async def create(self, name: str, **of_spec: Any) -> types_pb2.Network:
@@ -90,7 +91,9 @@ async def manager() -> AsyncIterator[Manager]:
     made = Manager()
     places = [with_overlay(a_node(f"n{n}", version=0), n) for n in (1, 2)]
     await made.writer.write([Create(replace(a_cluster(version=0), format=FORMAT)), *map(Create, places)])
-    leading = asyncio.create_task(lead(clock=SYSTEM_CLOCK, failure_log=StrictFailureLog(), **made.parts))
+    leading = asyncio.create_task(
+        lead(clock=SYSTEM_CLOCK, failure_log=StrictFailureLog(), **made.parts, hooks=FEATURES)
+    )
     yield made
     leading.cancel()
     with pytest.raises(asyncio.CancelledError):

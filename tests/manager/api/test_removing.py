@@ -2,6 +2,7 @@
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
@@ -44,7 +45,9 @@ async def control() -> ControlServicer:
     tasks = [a_task(f"t{n:024}", service=WEB, slot=n, node="n1", state=TaskState.PREPARING) for n in range(1, 6_001)]
     await writer.write_batch([Create(replace(task, version=0)) for task in tasks])
     consensus.writer = writer
-    return ControlServicer(store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
+    return ControlServicer(
+        store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY, features=FEATURES
+    )
 
 
 async def test_a_large_service_is_removed_while_its_tasks_are_being_started(control: ControlServicer):

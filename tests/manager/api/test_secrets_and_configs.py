@@ -8,6 +8,7 @@ from typing import cast
 
 import pytest
 from lib.builders import FakeClock, a_cluster
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 
@@ -31,7 +32,9 @@ async def control() -> ControlServicer:
     consensus = SingleNodeConsensus(store)
     writer = Writer(consensus, store, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
     await writer.write((Create(a_cluster(version=0)),))
-    return ControlServicer(store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
+    return ControlServicer(
+        store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY, features=FEATURES
+    )
 
 
 def secret(name: str = "key", data: bytes = b"hunter2") -> pb.CreateSecretRequest:

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
@@ -37,7 +38,7 @@ async def consensus_and_control() -> tuple[InterleavingConsensus, ControlService
     writer = Writer(consensus, store, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
     await writer.write((Create(a_cluster(version=0)), Create(a_node("node-2", version=0))))
     control = ControlServicer(
-        store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY
+        store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY, features=FEATURES
     )
     return consensus, control
 

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_service
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
@@ -33,7 +34,9 @@ async def control(store: Store) -> ControlServicer:
     consensus = SingleNodeConsensus(store)
     writer = Writer(consensus, store, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
     await writer.write((Create(a_cluster(version=0)),))
-    return ControlServicer(store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
+    return ControlServicer(
+        store=store, writer=writer, consensus=consensus, clock=FakeClock(), entropy=SYSTEM_ENTROPY, features=FEATURES
+    )
 
 
 def config(name: str, data: bytes = b"content") -> pb.ClusterWrite:

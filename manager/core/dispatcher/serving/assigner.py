@@ -117,6 +117,7 @@ class Assigner:
                 sent=self.sent,
                 held=releases.held_on(self._node_id),
                 floating=self._dispatcher.floating.get(self._node_id),
+                jobs=self._dispatcher.jobs.on(table.snapshot, self._node_id),
             )
             if self._sequence and not current.tasks.keys() <= self.sent.tasks.keys():
                 self._dispatcher.count_placement_message()

@@ -21,17 +21,18 @@ from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_
 from pyswarm.manager.core.dispatcher.serving.image_watch import ImageWatch
 from pyswarm.manager.core.dispatcher.serving.messages import EncodedSpecs
 from pyswarm.manager.core.dispatcher.serving.network_watch import NetworkWatch, WakeReason
+from pyswarm.manager.core.dispatcher.serving.node_jobs import NodeJobs
 from pyswarm.manager.core.dispatcher.serving.node_watch import NodeWatch
 from pyswarm.manager.core.dispatcher.serving.report_writer import ReportWriter
 from pyswarm.manager.core.dispatcher.serving.trust_sync import TrustSync
 from pyswarm.manager.core.dispatcher.serving.wake_queue import WakeQueue
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
+from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_left_on
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline, volumes_moving_off
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
-from pyswarm.manager.features.usage.collector import UsageCollector
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.transition import Event
@@ -80,7 +81,14 @@ class Dispatcher:
     """The dispatcher's state and loops, which exist only while this manager is the leader."""
 
     def __init__(
-        self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, after_outage: bool = False
+        self,
+        *,
+        store: Store,
+        writer: Writer,
+        clock: Clock,
+        entropy: Entropy,
+        hooks: Sequence[Hooks] = (),
+        after_outage: bool = False,
     ) -> None:
         """`after_outage`: no manager was reachable before this one became leader."""
         self.nodes = NodeWatch(store=store, writer=writer, clock=clock, entropy=entropy, after_outage=after_outage)
@@ -91,9 +99,9 @@ class Dispatcher:
         self.networks = NetworkWatch(clock=clock, wake=self._wake)
         self.images = ImageWatch(store=store, writer=writer, clock=clock, wake=self._wake)
         self.trust = TrustSync(writer=writer, clock=clock)
-        self.usage = UsageCollector(
-            store=store, clock=clock, heartbeat_period_seconds=lambda: self.nodes.period_seconds
-        )
+        self.jobs = NodeJobs(hooks, wake=self._wake)
+        self.on_usage: Callable[[str, bytes], None] = lambda _node_id, _sample: None
+        """Receives the usage samples that come with heartbeats."""
         self._rotation_notices = WakeQueue(self._notify, per_second=ROTATION_NOTICES_PER_SECOND)
         self._assignment_listeners: dict[str, set[Callable[[WakeReason], None]]] = {}
         self._session_listeners: dict[str, set[Callable[[], None]]] = {}
@@ -117,6 +125,7 @@ class Dispatcher:
         The sessions depend on what the vital loops hold in memory, so an error in one of those is raised.
         """
         loops = [
+            *self.jobs.loops(),  # first, because a session needs them
             Loop("dispatcher", lambda _: self.nodes.run(), is_vital=True),
             Loop("dispatcher", lambda _: self.reports.run(), is_vital=True),
             Loop("dispatcher", lambda _: self._route(), is_vital=True),
@@ -124,7 +133,6 @@ class Dispatcher:
             Loop("dispatcher", lambda _: self.networks.run(), is_vital=True),
             Loop("images", lambda _: self.images.reassign_sources()),
             Loop("images", lambda _: self.images.reconcile_holders()),
-            Loop("usage", lambda _: self.usage.run()),
         ]
         try:
             await run_loops(loops, failure_log)

@@ -167,7 +167,7 @@ class Session:
         self._dispatcher.nodes.identities.wake(self._caller.node_id)
         self._dispatcher.nodes.clocks.note_time(self._caller.node_id, request.time)
         if usage := request.usage:
-            self._dispatcher.usage.receive(self._caller.node_id, usage)
+            self._dispatcher.on_usage(self._caller.node_id, usage)
         if request.HasField("conditions"):
             self._dispatcher.nodes.node_writer.report_conditions(
                 self._caller.node_id, conditions_in(request.conditions)

@@ -18,6 +18,7 @@ from pyswarm.common.rules.task_waits import current_update_config, is_retrying
 from pyswarm.manager.core.allocator.network_usage import networks_of
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
+from pyswarm.manager.core.hooks import Hooks, checked
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
@@ -39,10 +40,6 @@ from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import as_requested, prepare_proxy_network
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
-from pyswarm.manager.features.routes.checks import finish_routes
-from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes
-from pyswarm.manager.features.routes.option_guards import with_current_protection
-from pyswarm.manager.features.volumes.cluster.service_writes import with_conversions_kept
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import SwarmError
@@ -63,7 +60,13 @@ class UpdateStep(Struct, frozen=True):
 
 
 def decide_update(
-    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float, was_adopted: bool = False
+    snapshot: Snapshot,
+    service: Service,
+    slots: Mapping[SlotKey, Slot],
+    *,
+    now: float,
+    hooks: Sequence[Hooks],
+    was_adopted: bool = False,
 ) -> UpdateStep:
     """Return the next step; an empty one when every slot is up to date or the update is paused.
 
@@ -88,7 +91,7 @@ def decide_update(
         return UpdateStep(service)
     progress = progress_of(service, slots, dirty, config, now=now)
     if progress.broken and _exceeds_failure_ratio(progress, config):
-        return _on_failure(snapshot, service, config, progress.broken, now)
+        return _on_failure(snapshot, service, config, progress.broken, now, hooks)
     service = _with_retry_reason(service, progress, config)
     if not dirty:
         return _finish(service, progress, now)
@@ -277,13 +280,18 @@ def _finish(service: Service, progress: UpdateProgress, now: float) -> UpdateSte
 
 
 def _on_failure(
-    snapshot: Snapshot, service: Service, config: UpdateConfig, broken: Sequence[Task], now: float
+    snapshot: Snapshot,
+    service: Service,
+    config: UpdateConfig,
+    broken: Sequence[Task],
+    now: float,
+    hooks: Sequence[Hooks],
 ) -> UpdateStep:
     rolls_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
     text = f"{len(broken)} of the update's tasks failed; task {broken[0].id}: {_cause(service, broken[0], config, now)}"
     if config.failure_action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
         try:
-            return start_rollback(snapshot, service, now=now, why=text)
+            return start_rollback(snapshot, service, now=now, why=text, hooks=hooks)
         except SwarmError as error:
             text = f"{text}; it cannot be rolled back: {error.message}"
     # A failing rollback pauses and stays paused (swarm-pitfalls.md, 33).
@@ -301,22 +309,21 @@ def _cause(service: Service, task: Task, config: UpdateConfig, now: float) -> st
     return message
 
 
-def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str) -> UpdateStep:
+def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str, hooks: Sequence[Hooks]) -> UpdateStep:
     """Return the service with its previous spec as a new revision; automatic rollback happens once.
 
     Raises if the service's previous ports, routes, secrets, configs or networks are taken or gone.
     """
     assert service.previous_spec is not None
     requested = as_requested(service.previous_spec)
-    if service.spec.endpoint_spec.routes:
-        check_rollback_keeps_routes(snapshot, service)
-        (requested,) = with_current_protection(snapshot, (service,), (requested,))
+    for each in hooks:
+        requested = each.revert_service(snapshot, service, requested) if each.revert_service else requested
     view, restored = restore_removed_networks(snapshot, service, service.previous_spec)
     spec = with_networks(view, with_references(snapshot, requested), is_rollback=True)
     view, proxy_network = prepare_proxy_network(snapshot, (spec,))
     rolled_back = replace(
         service,
-        spec=with_conversions_kept(snapshot, service, with_current_count(snapshot, service, spec)),
+        spec=with_current_count(snapshot, service, spec),
         previous_spec=None,
         ports=allocate_ports(snapshot, spec, service),
         virtual_addresses=allocate_virtual_ips(view, spec, service),
@@ -324,7 +331,7 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
         update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message=why),
     )
     expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
-    _, *others = finish_routes(snapshot, (Update(rolled_back), *restored, *proxy_network))
+    _, *others = checked(hooks, snapshot, (Update(rolled_back), *restored, *proxy_network))
     extra = (Create(revision_for(rolled_back)), *scale_changes(snapshot, rolled_back), *others, *expected)
     return UpdateStep(rolled_back, extra=extra, why=f"rolling back: {why}")
 

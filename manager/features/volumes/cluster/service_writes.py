@@ -6,7 +6,6 @@ data.
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,6 +25,7 @@ from pyswarm.common.specs.cluster_volumes import (
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
 from pyswarm.common.values.volume_name import check_volume_name
+from pyswarm.manager.core.hooks import ResourceStep
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.volumes.cluster_state import (
     check_options_storable,
@@ -46,19 +46,7 @@ from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, map_cont
 from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeOperation
 
 
-class VolumeStep(NamedTuple):
-    """`action` is created, converted or updated."""
-
-    volume: ManagedVolume
-    action: str
-    change: Change
-
-
-def with_cluster_volumes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
-    return (*changes, *(step.change for step in cluster_volume_steps(snapshot, changes)))
-
-
-def cluster_volume_steps(snapshot: Snapshot, changes: Sequence[Change]) -> list[VolumeStep]:
+def cluster_volume_steps(snapshot: Snapshot, changes: Sequence[Change]) -> list[ResourceStep]:
     """Return what the services in `changes` do to cluster volumes. Raises FailedPrecondition and InvalidArgument."""
     written = (change.object for change in changes if isinstance(change, Create | Update))
     services = [obj for obj in written if isinstance(obj, Service) and mounts_of(obj.spec.task_template)]
@@ -105,7 +93,7 @@ class _Deployment:
         self._volumes: dict[str, ManagedVolume] = {}
         """The cluster volumes of the written services, by name, as they will be."""
 
-    def steps(self, services: Sequence[Service]) -> list[VolumeStep]:
+    def steps(self, services: Sequence[Service]) -> list[ResourceStep]:
         mounts = [
             (service, slot, name, mount)
             for service in services
@@ -118,7 +106,7 @@ class _Deployment:
             volume = self._volumes.get(name) or self._find_or_create(service, name, mount)
             self._volumes[name] = self._apply_mount_options(volume, service, slot, mount)
         steps = list(filter(None, map(self._step, self._volumes.values())))
-        changed = {step.volume.name for step in steps}
+        changed = {step.name for step in steps}
         for name in self._volumes:
             self._check_one_user(name)
             is_same_set = self._previous_users.of(name) and self._users.set_of(name) == self._previous_users.set_of(
@@ -220,13 +208,13 @@ class _Deployment:
         )
         return with_cluster(volume, options=options, labels=labels)
 
-    def _step(self, volume: ManagedVolume) -> VolumeStep | None:
+    def _step(self, volume: ManagedVolume) -> ResourceStep | None:
         stored = self._before.find(ManagedVolume, volume.id)
         if stored is None:
-            return VolumeStep(volume, "converted" if volume.node_id else "created", Create(volume))
+            return _volume_step(volume, "converted" if volume.node_id else "created", Create(volume))
         is_converted = stored.cluster is None or stored.node_id != volume.node_id
         action = "converted" if is_converted else "updated"
-        return None if stored == volume else VolumeStep(volume, action, Update(volume))
+        return None if stored == volume else _volume_step(volume, action, Update(volume))
 
     def _check_one_user(self, name: str) -> None:
         """Reject a volume that several services mount. Jobs are exempt, because they take turns."""
@@ -256,10 +244,10 @@ class _Deployment:
                     remedy=f"Run `pyswarm volume move {mask_names(other_name)} --to {volume.node_name}` first.",
                 )
 
-    def _check_other_drivers(self, written: Sequence[Service], *, has_new: bool) -> list[VolumeStep]:
+    def _check_other_drivers(self, written: Sequence[Service], *, has_new: bool) -> list[ResourceStep]:
         """Reject mounts that use a cluster volume's name with another driver, unless they cancel its conversion."""
         written_ids = {service.id for service in written}
-        withdrawn: dict[str, VolumeStep] = {}
+        withdrawn: dict[str, ResourceStep] = {}
         for service in self._after.services() if has_new else written:
             for name, mount in named_mounts(self._after, service):
                 stored = find_cluster_volume(self._before, name) if service.id in written_ids else None
@@ -272,8 +260,13 @@ class _Deployment:
                         f"{mask_names(service.spec.name)}",
                         remedy="Give the mount the type `cluster` or the driver `cluster`, or use another name.",
                     )
-                withdrawn[name] = VolumeStep(volume, "updated", change)
+                withdrawn[name] = _volume_step(volume, "updated", change)
         return list(withdrawn.values())
+
+
+def _volume_step(volume: ManagedVolume, action: str, change: Change) -> ResourceStep:
+    """`action` is created, converted or updated."""
+    return ResourceStep("volume", volume.id, volume.name, action, change)
 
 
 def _three_way_merge(

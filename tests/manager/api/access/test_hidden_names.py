@@ -7,6 +7,7 @@ import pytest
 from lib.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
 from lib.builders import a_node
 from lib.elevated import port, template
+from lib.features import FEATURES
 from lib.volume_world import LOCAL, VolumeWorld, mounting
 from msgspec.structs import replace
 
@@ -145,7 +146,7 @@ def test_a_task_does_not_name_another_stacks_service_that_shares_its_single_node
     world.run(*(replace(spec, labels=label_of(spec.name.partition("_")[0])) for spec in specs))
     (task,) = world.snapshot.tasks_of_service(world.service("shop_web").id)
     for rights, name in ((SHOP, "(hidden)"), (UNRESTRICTED, "blog_backup")):
-        for answer in (rights.redact(task), explain(world.snapshot, "shop_web", [], rights)):
+        for answer in (rights.redact(task), explain(world.snapshot, "shop_web", [], rights, FEATURES)):
             assert f"service {name} shares its volumes" in str(answer)
             assert ("blog" in str(answer)) == (rights is UNRESTRICTED)
 
@@ -156,7 +157,7 @@ def test_why_hides_the_owner_in_the_state_and_the_history_of_a_node() -> None:
     down = replace(ready, status=replace(ready.status, state=NodeState.DOWN, message=str(reason), reason=reason))
     commits = [(2, (Event("update", "node", down, ready),))]
     for rights, name in ((SHOP, "(hidden)"), (UNRESTRICTED, "blog_data")):
-        explanation = explain(Snapshot.of(down), "n1", commits, rights)
+        explanation = explain(Snapshot.of(down), "n1", commits, rights, FEATURES)
         assert name in explanation.state
         assert name in explanation.steps[-1].cause
         assert ("blog" in str(explanation)) == (rights is UNRESTRICTED)

@@ -6,12 +6,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import GIB, a_service_spec
 from lib.examples import examples
+from lib.features import apply_stack
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.differences import differences
 from pyswarm.manager.api.explain.preview import ServicePreview, TaskPlacement, forecast
-from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.store.changes import Plan
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, UpdateConfig

@@ -1,6 +1,7 @@
 """The leader's behaviour when the cluster time is corrected, and how a manager with a wrong clock yields elections."""
 
 from lib.builders import a_cluster, a_node, a_revision, a_service
+from lib.features import FEATURES
 from lib.scale.sessions import SettableClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from lib.strict_failures import strict_failures
@@ -27,7 +28,7 @@ async def test_a_schedule_goes_on_after_the_time_was_set_back():
     async with leader_of([a_cluster(), job, a_revision(job)]) as leader:
         clock = SettableClock(100 * DAY)
         parts = {"store": leader.store, "writer": leader.writer, "entropy": leader.entropy}
-        leader.start(LeaderLoop(clock=clock, offload=run_inline, **parts).run(strict_failures()))
+        leader.start(LeaderLoop(clock=clock, offload=run_inline, **parts, hooks=FEATURES).run(strict_failures()))
         await time_passes(1.0)
         clock.offset = 0.0
         await time_passes(10.0)

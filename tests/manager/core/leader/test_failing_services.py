@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from lib.builders import a_cluster, a_network, a_node, a_service_spec, with_overlay
 from lib.entropy import SeededEntropy
+from lib.features import FEATURES, create_service
 from lib.notifier_cluster import LoopClock
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.elapse import elapse
@@ -16,7 +17,6 @@ from pyswarm.manager.core.leader import loop, scheduler_loop
 from pyswarm.manager.core.leader.failures import FORGET_SECONDS, FailureLog
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
-from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.features.autoscaling import loop as autoscaling
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
@@ -65,10 +65,10 @@ async def test_the_others_run_and_the_service_recovers_without_a_write(
         spec = replace(spec, autoscale=Autoscale(1, 2, nano_cpus=10**8))
         await writer.update(lambda view, spec=spec: create_service(view, spec, new_id=lambda: spec.name))
     parts: dict[str, Any] = {"store": store, "writer": writer, "clock": clock}
-    autoscaler = autoscaling.Autoscaler(usage=NoUsage(), **parts)
+    autoscaler = autoscaling.Autoscaler({}, usage=NoUsage(), **parts)
     extra_loops = [Loop("autoscaling", autoscaler.run)]
     leading = asyncio.create_task(
-        lead(entropy=entropy, consensus=consensus, failure_log=log, extra_loops=extra_loops, **parts)
+        lead(entropy=entropy, consensus=consensus, failure_log=log, extra_loops=extra_loops, **parts, hooks=FEATURES)
     )
     await elapse(3 * FORGET_SECONDS)
     assert "good" in placed() & autoscaler.statuses.keys()

@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 import pytest
 from lib.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
+from lib.features import FEATURES, update_service
 from lib.raft.single_node import SingleNodeConsensus
 from lib.stored import until
 from lib.strict_failures import StrictFailureLog, strict_failures
@@ -16,7 +17,6 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.loop import POSTPONE_SECONDS_MAX, TASKS_PER_YIELD, LeaderLoop
 from pyswarm.manager.core.leader.offload import INLINE_TASKS_MAX, Offload, run_inline
-from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.batch import CHANGES_PER_PART, ENTRY_BYTES_MAX
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
@@ -71,6 +71,7 @@ class LeaderHarness:
                 failure_log=StrictFailureLog(),
                 offload=offload,
                 **more,
+                hooks=FEATURES,
             )
         )
 
@@ -157,8 +158,13 @@ async def test_a_task_placed_in_the_entry_of_a_part_of_the_decision_stays_with_i
     led.consensus.travels_along = encode_entry(Entry("scheduler", 1, 1, (Update(placed),)))
     # Without the scheduler: this test is.
     loop = LeaderLoop(
-        store=led.store, writer=led.writer, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY, offload=run_inline
-    )  # fmt: skip
+        store=led.store,
+        writer=led.writer,
+        clock=SYSTEM_CLOCK,
+        entropy=SYSTEM_ENTROPY,
+        offload=run_inline,
+        hooks=FEATURES,
+    )
     leading = asyncio.create_task(loop.run(strict_failures()))
     snapshot = await led.until(lambda snapshot: all(t.desired_state is TaskState.REMOVE for t in snapshot.tasks()))
     await _end(leading)
@@ -351,7 +357,9 @@ async def test_a_long_decision_postpones_its_own_service_and_no_other(led: Leade
         clock.skipped += 1.0 if tasks == large else 0.0
         return decide()
 
-    loop = LeaderLoop(store=led.store, writer=led.writer, clock=clock, entropy=SYSTEM_ENTROPY, offload=offload)
+    loop = LeaderLoop(
+        store=led.store, writer=led.writer, clock=clock, entropy=SYSTEM_ENTROPY, offload=offload, hooks=FEATURES
+    )
     leading = asyncio.create_task(loop.run(strict_failures()))
     await led.create(a_service("large", replicas=large, version=0))
     await led.until(lambda snapshot: snapshot.count_of_service("large") == large)

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service
+from lib.features import FEATURES
 from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
 from lib.stored import until
 from lib.strict_failures import StrictFailureLog
@@ -162,7 +163,7 @@ async def test_two_demotions_at_once_leave_a_manager():
     for n in (1, 2):
         await consensus.add_member(Member(f"raft-m{n}", f"m{n}", "127.0.0.1:1", "127.0.0.1:2"))
     control = ControlServicer(
-        store=store, writer=writer, consensus=consensus, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY
+        store=store, writer=writer, consensus=consensus, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY, features=FEATURES
     )
 
     def demotion(node: Node) -> pb.UpdateNodeRequest:
@@ -189,7 +190,9 @@ class LeaderHarness:
         for node in demoted:
             await self.consensus.add_member(Member(f"raft-{node.id}", node.id, "127.0.0.1:1", "127.0.0.1:2"))
         parts = {"store": self.store, "writer": self.writer, "clock": SYSTEM_CLOCK, "entropy": SYSTEM_ENTROPY}
-        running = asyncio.create_task(lead(consensus=self.consensus, failure_log=StrictFailureLog(), **parts))  # type: ignore[arg-type]
+        running = asyncio.create_task(
+            lead(consensus=self.consensus, failure_log=StrictFailureLog(), **parts, hooks=FEATURES)
+        )  # type: ignore[arg-type]
         try:
             yield
         finally:

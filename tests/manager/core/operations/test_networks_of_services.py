@@ -4,13 +4,14 @@ from typing import Any
 
 import pytest
 from lib.builders import a_port, a_service_spec
+from lib.features import create_service, update_service
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.attachments import connect, disconnect
 from pyswarm.manager.core.operations.network_removal import prune_networks, remove_network
 from pyswarm.manager.core.operations.nodes import remove_node
-from pyswarm.manager.core.operations.services import create_service, remove_service, update_service
+from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError

@@ -3,6 +3,7 @@
 import pytest
 from immutables import Map
 from lib.builders import a_cluster, a_revision, a_service, a_service_spec, a_task
+from lib.features import update_service
 from msgspec.structs import replace
 
 from pyswarm.common.values.logins import password_login
@@ -14,7 +15,6 @@ from pyswarm.manager.core.operations.registry_logins import (
     set_cluster_login,
     with_service_logins,
 )
-from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.store.apply import State
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet, check_writable

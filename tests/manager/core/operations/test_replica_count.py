@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack
 from lib.builders import a_cluster, a_service_spec
+from lib.features import create_service
 from lib.world import World
 from msgspec.structs import replace
 
@@ -12,7 +13,6 @@ from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.view import EventFilter
 from pyswarm.manager.api.explain.events import user_events
 from pyswarm.manager.core.health.counts import service_counts
-from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import NotUpgradedYet

@@ -2,15 +2,14 @@
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import apply_stack, rotate_payload, update_service
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.assignments import assignments_of
 from pyswarm.manager.core.operations.payload_removal import remove_payload
-from pyswarm.manager.core.operations.secret_rotation import Rotation, prune_payloads, rotate_payload
+from pyswarm.manager.core.operations.secret_rotation import Rotation, prune_payloads
 from pyswarm.manager.core.operations.secrets import create_payload
-from pyswarm.manager.core.operations.services import update_service
-from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.references.payloads import newest_config, newest_secret
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
 from pyswarm.proto.model.objects import VERSION_LABEL, Secret

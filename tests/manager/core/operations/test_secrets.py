@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import FEATURES
 from lib.world import World
 
 from pyswarm.manager.core.operations import services, stacks
@@ -75,7 +76,7 @@ def test_a_creation_is_decided_without_scanning_all_other_objects(world: World):
     for spec in (SecretSpec("other", {}, b""), ConfigSpec("other", {}, b"")):
         assert create_payload(snapshot, spec, new_id=world.new_id).changes
     spec = using(SecretReference(secret_name="key"), ConfigReference(config_name="site"))
-    assert services.create_service(snapshot, spec, new_id=world.new_id).changes
+    assert services.create_service(snapshot, spec, new_id=world.new_id, hooks=FEATURES).changes
 
 
 def test_names_are_unique_among_their_kind_whatever_their_case(world: World):
@@ -132,7 +133,9 @@ def test_what_a_service_uses_cannot_be_removed_and_the_users_are_named(world: Wo
 
 
 def test_a_secret_that_is_removed_while_a_service_is_written_makes_the_writer_decide_again(world: World):
-    plan = services.create_service(world.snapshot, using(SecretReference(secret_name="key")), new_id=world.new_id)
+    plan = services.create_service(
+        world.snapshot, using(SecretReference(secret_name="key")), new_id=world.new_id, hooks=FEATURES
+    )
     assert Expect("secret", secret(world).id, secret(world).version) in plan.changes
     world.apply(remove_payload(world.snapshot, secret(world)).changes)
     with pytest.raises(Conflict):
@@ -158,7 +161,7 @@ LABELS = {STACK_LABEL: "shop"}
 
 def deploy(world: World, *payloads: SecretSpec | ConfigSpec, services_: tuple[ServiceSpec, ...] = ()) -> list[str]:
     plan, outcome = stacks.apply_stack(
-        world.snapshot, "shop", services_, payloads=payloads, prune=False, new_id=world.new_id
+        world.snapshot, "shop", services_, payloads=payloads, prune=False, new_id=world.new_id, hooks=FEATURES
     )
     world.apply(plan.changes)
     return [f"{c.kind} {c.name} {c.action}" for c in outcome]

@@ -2,14 +2,14 @@
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import apply_stack, rollback_stack, update_service
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.manager.core.operations.cluster_images import _images_in_use
-from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.core.operations.stack_history import check_unchanged_since
-from pyswarm.manager.core.operations.stacks import DeployOptions, apply_stack, rollback_stack
+from pyswarm.manager.core.operations.stacks import DeployOptions
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
 from pyswarm.proto.model.objects import STACK_LABEL

@@ -4,9 +4,10 @@ from typing import Any
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import apply_stack, rollback_stack
 from lib.world import World
 
-from pyswarm.manager.core.operations.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.core.operations.stacks import StackChange, StackDecision, remove_stack
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
 from pyswarm.proto.model.objects import STACK_LABEL, Network

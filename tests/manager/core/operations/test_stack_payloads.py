@@ -2,12 +2,13 @@
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import apply_stack, rollback_stack, rotate_payload
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy
-from pyswarm.manager.core.operations.secret_rotation import prune_payloads, rotate_payload
-from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.core.operations.secret_rotation import prune_payloads
+from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.model.objects import KEEP_WITH_VOLUMES_LABEL, STACK_LABEL

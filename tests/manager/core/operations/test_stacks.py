@@ -2,10 +2,11 @@
 
 import pytest
 from lib.builders import a_port, a_service, a_service_spec
+from lib.features import apply_stack, rollback_stack
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ServiceSpec

@@ -2,12 +2,12 @@
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import apply_stack
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import TASK_FEATURES
 from pyswarm.manager.core.operations.cluster_images import _images_in_use
-from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ReplicatedJob, RestartPolicy, ServiceSpec

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import update_service
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.core.operations.services import update_service
 from pyswarm.proto.model.objects import JobStatus
 from pyswarm.proto.model.spec import CronSchedule, ReplicatedJob, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import FailureAction, JobState, TaskState, UpdateState

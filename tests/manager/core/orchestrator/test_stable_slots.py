@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import create_service, update_service
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.api.explain.preview import forecast
-from pyswarm.manager.core.operations.services import create_service, update_service
 from pyswarm.manager.core.orchestrator.moves.rebalance import rebalance
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import Scale, Task

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import FEATURES
 from lib.world import World
 from msgspec.structs import replace
 
@@ -308,7 +309,9 @@ def test_only_the_last_change_of_scale_is_rolled_back():
         world.scale("web", replicas)
     service = world.service("web")
     world.apply(
-        services.update_service(world.snapshot, service.id, service.version, service.spec, rollback=True).changes
+        services.update_service(
+            world.snapshot, service.id, service.version, service.spec, rollback=True, hooks=FEATURES
+        ).changes
     )
     world.settle()
     assert len(world.running("web")) == 3
@@ -321,7 +324,11 @@ def test_a_manual_rollback_goes_back_and_forth():
     world.settle()
     for image in (spec.task_template.container_spec.image, NEW):
         service = world.service("web")
-        world.apply(services.update_service(world.snapshot, service.id, service.version, spec, rollback=True).changes)
+        world.apply(
+            services.update_service(
+                world.snapshot, service.id, service.version, spec, rollback=True, hooks=FEATURES
+            ).changes
+        )
         world.settle()
         assert state(world) is UpdateState.ROLLBACK_COMPLETED
         assert world.service("web").spec.task_template.container_spec.image == image
@@ -459,7 +466,9 @@ def test_a_rollback_records_when_it_started():
     world.settle()
     service = world.service("web")
     world.apply(
-        services.update_service(world.snapshot, service.id, service.version, service.spec, rollback=True).changes
+        services.update_service(
+            world.snapshot, service.id, service.version, service.spec, rollback=True, hooks=FEATURES
+        ).changes
     )
     begun = world.clock.now()
     world.round()

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node, a_port, a_revision, a_service, a_task
+from lib.features import create_service, update_service
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import FREE_HOST_PORTS, SPEC_TEMPLATES, TASK_FEATURES, required_features
 from pyswarm.manager.api.explain.verdicts import node_groups, remedies
-from pyswarm.manager.core.operations.services import create_service, update_service
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node, a_revision, a_service_spec
+from lib.features import apply_stack
 from lib.world import World
 from msgspec.structs import replace
 
@@ -18,7 +19,6 @@ from pyswarm.manager.api.explain.verdicts import node_groups, remedies
 from pyswarm.manager.core.ca.renewal import certified_role
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.operations.cluster_images import check_all_nodes_support, push_image
-from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.features.usage.samples import EvaluationTime, why_node_is_missing
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied
 from pyswarm.proto.model.confinement import Allowance, Confinement, Tuning

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec
+from lib.features import FEATURES, create_service
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import NothingLeftToDo, VirtualLoop
@@ -16,7 +17,8 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
-from pyswarm.manager.core.operations.services import create_service, remove_service
+from pyswarm.manager.core.operations.services import remove_service
+from pyswarm.manager.features.autoscaling.explanation import with_autoscaling_facts
 from pyswarm.manager.features.autoscaling.loop import Autoscaler
 from pyswarm.manager.features.usage.port import MeanUsage
 from pyswarm.manager.store.changes import Create, Update
@@ -44,7 +46,7 @@ class Leader:
         self.store, self.clock = Store(), LoopClock()
         self.consensus = SingleNodeConsensus(self.store)
         self.writer = Writer(self.consensus, self.store, clock=self.clock, entropy=SYSTEM_ENTROPY)
-        self.autoscaler = Autoscaler(store=self.store, writer=self.writer, clock=self.clock, usage=self)
+        self.autoscaler = Autoscaler({}, store=self.store, writer=self.writer, clock=self.clock, usage=self)
         self.cores = 0.0
         self.on_read: Callable[[], Awaitable[None]] | None = None
 
@@ -76,6 +78,7 @@ async def leading() -> AsyncIterator[Leader]:
                 failure_log=StrictFailureLog(),
                 extra_loops=[Loop("autoscaling", leader.autoscaler.run)],
                 **parts,
+                hooks=FEATURES,
             )
         )
         yield leader
@@ -96,7 +99,8 @@ def test_the_loop_scales_a_service_and_why_shows_the_arithmetic() -> None:
             await elapse(95)
             assert leader.store.view.count_of_service("web-id") == 5
             commits = [(commit.version, commit.events) for commit in leader.store.history()]
-            why = explain(leader.store.view, "web", commits, autoscale_status=leader.autoscaler.statuses.get)
+            why = explain(leader.store.view, "web", commits)
+            why = with_autoscaling_facts(leader.store.view, why, leader.autoscaler.statuses)
             assert why.state == "2 of 5 tasks run"
             assert why.facts[0] == "autoscaled: min=2,max=6,cpu=0.5,scale_down_after=5m"
             assert why.facts[1].endswith(", 2 → 5: CPU 2.05 cores, target 0.5 each")

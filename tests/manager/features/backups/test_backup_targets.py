@@ -7,13 +7,14 @@ import pytest
 from lib.backups import CLOCK, a_backup
 from lib.builders import a_cluster
 from lib.entropy import SeededEntropy
+from lib.features import rotate_payload
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.backup.backup_file import BackupReader, new_key, parse_key
 from pyswarm.common.backup.cluster_repository import ClusterRepository
 from pyswarm.manager.core.operations.payload_removal import remove_payload
-from pyswarm.manager.core.operations.secret_rotation import prune_payloads, rotate_payload
+from pyswarm.manager.core.operations.secret_rotation import prune_payloads
 from pyswarm.manager.features.backups import targets as decide
 from pyswarm.manager.features.backups.targets_servicer import BackupTargetsServicer
 from pyswarm.manager.member.restore import restore

@@ -7,11 +7,12 @@ from itertools import pairwise
 
 import pytest
 from lib.builders import a_service_spec
+from lib.features import FEATURES
 from lib.reboot_world import RebootWorld
 from msgspec.structs import replace
 
-from pyswarm.manager.api.explain.explanation import explain_node
-from pyswarm.manager.api.explain.reboots import reboot_events
+from pyswarm.manager.api.control.explain import explain
+from pyswarm.manager.api.explain.reboot_events import reboot_events
 from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.core.tasks.node_reboots import reboot_request, rebooting_node_ids
@@ -156,7 +157,7 @@ def test_a_node_that_stays_off_stops_the_operation_raises_an_alert_and_is_not_re
     assert "has not come back" in alert.summary
     assert not rebooting_node_ids(world.snapshot)
     assert reboot_request(world.snapshot, "n2") is None
-    assert "--resume" in explain_node(world.snapshot, world.node("n2"), ()).remedies[0]
+    assert "--resume" in explain(world.snapshot, "n2", (), features=FEATURES).remedies[0]
     removal = remove_if_dead(world.snapshot, "n2", voters=(), leader_since=0, now=world.clock.now())
     assert not any(isinstance(change, Delete) for change in removal.changes)
 

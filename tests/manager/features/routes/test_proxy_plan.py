@@ -6,13 +6,13 @@ import msgspec
 import pytest
 from lib.access_api import in_stack
 from lib.builders import a_node
+from lib.features import start_rollback, update_service
 from lib.route_api import NOW, PROXY, certificate_secret, proxy_node, routed
 from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.network_removal import plan_cleanup
-from pyswarm.manager.core.operations.services import remove_service, update_service
-from pyswarm.manager.core.orchestrator.updates.rolling_update import start_rollback
+from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.core.references.proxy_network import backend_address
 from pyswarm.manager.features.routes.proxy_plan import ProxyPlan, plan_proxy
 from pyswarm.manager.features.routes.settings import update_proxy

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from lib.access_api import SHOP_OPERATOR, in_stack, spec_message, stack_request
 from lib.builders import a_service_spec
+from lib.features import FEATURES
 from lib.route_api import RouteApi, certificate_secret, publishing, routed
 from msgspec.structs import replace
 
@@ -12,7 +13,6 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.core.references.proxy_network import backend_address
-from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted
@@ -218,7 +218,7 @@ async def test_a_deploy_warns_of_a_certificate_version_that_rotation_leaves_behi
     mounted = api.service(PROXY_NAME).spec.task_template.container_spec.secrets
     assert second in [api.store.view.secret(each.secret_id).spec.data for each in mounted]
 
-    needs = NeedsServicer(api.store, PathQueries(lambda *_: False, SYSTEM_ENTROPY), PoolReports())
+    needs = NeedsServicer(api.store, PathQueries(lambda *_: False, SYSTEM_ENTROPY), FEATURES)
     for spec, count in ((OWN, 0), (pinned, 1)):
         request = ListUnmetNeedsRequest(services=[spec_message(spec)], only_volumes=True)
         warnings = (await needs.ListUnmetNeeds(request, None)).warnings

@@ -5,6 +5,7 @@ from contextvars import Context
 
 import pytest
 from lib.builders import FakeClock
+from lib.features import apply_stack, start_rollback, update_service
 from lib.password_hashes import BCRYPT
 from lib.route_api import NOW, PROXY, RouteApi, certificate_secret, proxy_node, routed
 from lib.sim.elapse import elapse
@@ -17,9 +18,7 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.core.leader.runner import run_loops
 from pyswarm.manager.core.operations.network_removal import plan_cleanup
-from pyswarm.manager.core.operations.services import remove_service, update_service
-from pyswarm.manager.core.operations.stacks import apply_stack
-from pyswarm.manager.core.orchestrator.updates.rolling_update import start_rollback
+from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.core.references.proxy_network import backend_address, with_requested_specs
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
 from pyswarm.manager.features.routes.handover import proxy_files

@@ -2,12 +2,12 @@
 
 import pytest
 from lib.access_api import in_stack
+from lib.features import start_rollback
 from lib.route_api import NOW, RouteApi
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.values import parse_route
 from pyswarm.common.rules.served_ports import routed_ports
-from pyswarm.manager.core.orchestrator.updates.rolling_update import start_rollback
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.codec.messages import to_message

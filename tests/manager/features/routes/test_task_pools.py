@@ -6,6 +6,7 @@ from contextvars import Context
 
 import pytest
 from lib.builders import FakeClock
+from lib.features import apply_stack
 from lib.route_api import PROXY, RouteApi, proxy_node, routed
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
@@ -16,7 +17,6 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.core.leader.runner import run_loops
-from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.features.routes import task_pools
 from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.routes.haproxy.config import render

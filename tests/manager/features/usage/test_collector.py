@@ -20,6 +20,7 @@ from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.core.dispatcher.serving import node_watch
 from pyswarm.manager.features.usage import servicer
+from pyswarm.manager.features.usage.collector import LeaderUsage
 from pyswarm.manager.features.usage.port import MeanUsage
 from pyswarm.manager.features.usage.samples import decode_sample
 from pyswarm.manager.features.usage.servicer import UsageServicer
@@ -44,12 +45,10 @@ def sample(**rows: TaskRow) -> bytes:
 class Cluster:
     """n1 runs web1 and db1, and n2 runs web2. n3 has an agent that takes no samples."""
 
-    def __init__(self, leader: Leader, sessions: dict[str, AgentSession]) -> None:
-        self.leader, self.sessions = leader, sessions
+    def __init__(self, leader: Leader, usage: LeaderUsage, sessions: dict[str, AgentSession]) -> None:
+        self.leader, self.collector, self.sessions = leader, usage.collector, sessions
         self.samples: dict[str, bytes] = {}
-        self.servicer = UsageServicer(
-            store=leader.store, consensus=leader.consensus, clock=LoopClock(), dispatcher=lambda: leader.edge
-        )
+        self.servicer = UsageServicer(store=leader.store, consensus=leader.consensus, clock=LoopClock(), usage=usage)
 
     async def run(self, seconds: int = 5) -> None:
         """Every node sends a heartbeat every 5 s, with its entry of `samples`."""
@@ -81,9 +80,12 @@ async def running_cluster() -> AsyncIterator[Cluster]:
         a_task("ended", service=WEB, node="n1", state=TaskState.FAILED),
         a_task("db1", service=DB, node="n1"),
     ]
-    async with leader_of(objects) as leader:
+    async with leader_of(objects) as leader, asyncio.TaskGroup() as group:
         await leader.lead()
-        yield Cluster(leader, {node.id: await leader.open(node.id, lambda _: None) for node in nodes})
+        usage = LeaderUsage()
+        collecting = group.create_task(usage.begin_term(leader.edge, LoopClock()).run())
+        yield Cluster(leader, usage, {node.id: await leader.open(node.id, lambda _: None) for node in nodes})
+        collecting.cancel()
 
 
 @on_a_virtual_clock
@@ -111,7 +113,7 @@ async def test_samples_are_summed_by_service_without_a_write():
         top = await cluster.usage(order=pb.USAGE_ORDER_CPU, limit=2)
         assert ([task.name for task in top.tasks], top.total_tasks) == (["web.1", "db.1"], 3)
         assert [task.name for task in (await cluster.usage(nodes=["n1"], stack="shop")).tasks] == ["web.1"]
-        assert (await cluster.leader.edge.usage.mean_usage("web"))["web2"] == MeanUsage(4, 0, 0.0, 0.25)
+        assert (await cluster.collector.mean_usage("web"))["web2"] == MeanUsage(4, 0, 0.0, 0.25)
         assert cluster.leader.store.view.version == version
         with pytest.raises(InvalidArgument, match="cannot be sorted by disk"):
             await cluster.usage(order=pb.USAGE_ORDER_DISK)
@@ -124,7 +126,7 @@ async def test_a_sample_counts_only_for_the_running_tasks_of_its_node():
         await cluster.run()
         (web,) = (await cluster.usage(services=["web"])).services
         assert (web.usage.cpu_cores, web.sampled_tasks, web.running_tasks) == (1, 1, 2)
-        assert (await cluster.leader.edge.usage.mean_usage("web")).keys() == {"web1"}
+        assert (await cluster.collector.mean_usage("web")).keys() == {"web1"}
 
 
 @on_a_virtual_clock
@@ -248,7 +250,7 @@ async def test_a_scoped_user_sees_only_their_stacks(monkeypatch: pytest.MonkeyPa
 async def test_summing_lets_other_work_run(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(time_slices, "SLICE_SECONDS", 0)
     async with running_cluster() as cluster, asyncio.TaskGroup() as group:
-        summing, turns = group.create_task(cluster.leader.edge.usage.summary()), 0
+        summing, turns = group.create_task(cluster.collector.summary()), 0
         while not summing.done():
             await asyncio.sleep(0)
             turns += 1

@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 from lib.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster, with_pool
+from lib.features import SIMULATE_STEPS, create_service, start_rollback, update_service
 from lib.volume_world import LOCAL, START_FIRST, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.preview import forecast
-from pyswarm.manager.core.operations.services import create_service, update_service
-from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for, start_rollback
+from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.features.volumes import cluster_nodes
 from pyswarm.manager.features.volumes.schedule import plan_schedule
 from pyswarm.manager.features.volumes.sets import relocated, volume_set
@@ -207,10 +207,10 @@ def test_a_conversion_keeps_its_record_when_the_backup_labels_go() -> None:
 def test_a_plan_predicts_creations_and_moves() -> None:
     world, spec = ClusterVolumeWorld(), mounting(cluster(PER_SLOT), replicas=2)
     changes = create_service(world.snapshot, spec, new_id=lambda: "id").changes
-    (preview,) = forecast(world.snapshot, changes, ["id"], now=world.clock.now())
+    (preview,) = forecast(world.snapshot, changes, ["id"], now=world.clock.now(), steps=SIMULATE_STEPS)
     assert [start.node for start in preview.starts] == ["n1", "n2"]
     world.apply(changes)
     world.settle()
     changes = update_service(world.snapshot, "id", 0, mounting(cluster(PER_SLOT), replicas=2, on="n2")).changes
-    (preview,) = forecast(world.snapshot, changes, ["id"], now=world.clock.now())
+    (preview,) = forecast(world.snapshot, changes, ["id"], now=world.clock.now(), steps=SIMULATE_STEPS)
     assert [(start.instead_of, start.node) for start in preview.starts] == [("n1", "n2")]

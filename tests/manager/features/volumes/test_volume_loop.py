@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node
 from lib.entropy import SeededEntropy
+from lib.features import PARTS
 from lib.pool_world import database
 from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
@@ -21,6 +22,7 @@ from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.features.volumes import loop, transitions
 from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.feature import volumes as volumes_feature
 from pyswarm.manager.features.volumes.jobs import jobs_on
 from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
 from pyswarm.manager.store.changes import Create, Plan
@@ -187,7 +189,9 @@ async def test_the_servicers_compare_a_new_limit_with_the_reported_use():
         with pytest.raises(FailedPrecondition, match="uses 2GiB"):
             await volumes.UpdateClusterVolume(change, None)
 
-        needs = NeedsServicer(leader.store, PathQueries(lambda *_: False, SeededEntropy(4)), leader.pools)
+        needs = NeedsServicer(
+            leader.store, PathQueries(lambda *_: False, SeededEntropy(4)), [volumes_feature(PARTS, leader.pools)]
+        )
         spec = to_message(database("pg", limit_bytes="1G"), types_pb2.ServiceSpec)
         response = await needs.ListUnmetNeeds(needs_pb2.ListUnmetNeedsRequest(services=[spec]), None)
         assert any("uses 2GiB" in warning for warning in response.warnings)

@@ -6,6 +6,7 @@ from typing import Any, cast
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from lib.strict_failures import StrictFailureLog
 from lib.timeouts import TIMEOUT_SECONDS
@@ -92,7 +93,9 @@ class Leader:
         self.store = Store()
         writer = Writer(SingleNodeConsensus(self.store), self.store, clock=self.clock, entropy=SYSTEM_ENTROPY)
         self.writer = writer
-        self.edge = Dispatcher(store=self.store, writer=writer, clock=self.clock, entropy=SYSTEM_ENTROPY)
+        self.edge = Dispatcher(
+            store=self.store, writer=writer, clock=self.clock, entropy=SYSTEM_ENTROPY, hooks=FEATURES
+        )
         self.servicer = DispatcherServicer(lambda: self.edge)
         self.agent = AgentStream(self.servicer)
         self.running: asyncio.Task[None]

@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from lib.builders import a_node, a_revision, a_service, a_task
 from lib.complexity.growth import growth
 from lib.examples import examples
+from lib.features import update_service
 from lib.node_conditions import GrayWorld
 from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.api.explain.explanation import explain_service
-from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE

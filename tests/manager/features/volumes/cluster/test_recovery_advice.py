@@ -4,10 +4,11 @@ import re
 from collections.abc import Callable
 
 import pytest
+from lib.features import FEATURES
 from lib.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
-from pyswarm.manager.api.explain.explanation import explain_service
+from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.features.volumes.cluster.requests import fail_over
 from pyswarm.manager.features.volumes.requests import back_up, move
@@ -56,7 +57,7 @@ def all_advice(world: PoolWorld) -> list[str]:
         remove_node(world.snapshot, world.volume().node_id, force=False, now=world.now)
     return [
         world.status().problems[0].remedy,
-        " ".join(explain_service(world.snapshot, world.service("db"), ()).remedies),
+        " ".join(explain(world.snapshot, "db", (), features=FEATURES).remedies),
         refusal(world, move, to_node="n1"),
         removal.value.remedy,
     ]

@@ -2,6 +2,7 @@
 
 import pytest
 from lib.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster
+from lib.features import apply_stack
 from lib.volume_world import LOCAL, NFS, mounting
 from msgspec.structs import replace
 
@@ -11,7 +12,7 @@ from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.control.writes import spec_depends_on_others
-from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack
+from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.core.volumes.cluster_state import cluster_of
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import NotUpgradedYet

@@ -1,12 +1,14 @@
 """Explain cluster volumes for `why` and `stack plan`, by running the leader's own decision functions (pure)."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.api.explain.explanation import Explanation, explained_tasks
 from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX, volume_node_groups
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
@@ -25,9 +27,9 @@ from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.features.volumes.provisioning import plan_provisioning
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.hidden_names import mask_volume_error
-from pyswarm.manager.store.changes import Change, Create, Update
+from pyswarm.manager.store.changes import Change, Create, NewId, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Revision, Task
+from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
@@ -36,6 +38,16 @@ class VolumeExplanation(NamedTuple):
     facts: list[str]
     groups: tuple[NodeGroup, ...]
     advice: tuple[str, ...]
+
+
+def with_cluster_volume_facts(snapshot: Snapshot, explanation: Explanation, _now: float) -> Explanation:
+    """The remedies come first, because they are ordered so that the first one loses no data."""
+    revision, tasks = explained_tasks(snapshot, explanation)
+    if revision is None or not has_cluster_mount(revision.task_template):
+        return explanation
+    facts, groups, advice = explain_cluster_volumes(snapshot, revision, tasks)
+    remedies = tuple(dict.fromkeys((*advice, *explanation.remedies)))
+    return replace(explanation, facts=(*explanation.facts, *facts), groups=groups, remedies=remedies)
 
 
 def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Sequence[Task]) -> VolumeExplanation:
@@ -63,8 +75,10 @@ def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Seque
     return VolumeExplanation(facts, groups, tuple(dict.fromkeys(filter(None, advice))))
 
 
-def simulated_operations(snapshot: Snapshot, *, now: float, new_id: Callable[[], str]) -> list[Change]:
+def simulated_operations(snapshot: Snapshot, services: Sequence[Service], now: float, new_id: NewId) -> list[Change]:
     """Return the leader's next changes to cluster volumes, with creations and moves that succeed at once."""
+    if not any(has_cluster_mount(service.spec.task_template) for service in services):
+        return []
     changes = plan_provisioning(snapshot, now=now, new_id=new_id).changes
     changes = changes or plan_automatic_moves(snapshot, now=now, new_id=new_id).changes
     operations = [c.object for c in changes if isinstance(c, Create) and isinstance(c.object, VolumeOperation)]
