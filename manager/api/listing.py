@@ -45,7 +45,7 @@ class ServiceListEncoder:
             assessor, rows = Assessor(snapshot, now=now), []
             for service in in_stack(find_services(snapshot, request.ids), request.stack):
                 counts = service_counts(snapshot, service)
-                health = rights and masked(assessor.assess(service, desired=counts.desired).health, rights)
+                health = masked(assessor.assess(service, desired=counts.desired).health, rights) if rights else None
                 rows.append((service, status_message(service, counts, health)))
             return rows
 
@@ -68,7 +68,7 @@ def status_message(service: Service, counts: ReplicaCounts, health: ServiceHealt
         running=counts.running,
         desired=counts.desired,
         completed=counts.completed,
-        health=health and to_message(health, pb.ServiceHealth),
+        health=None if health is None else to_message(health, pb.ServiceHealth),
     )
 
 
