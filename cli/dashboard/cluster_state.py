@@ -10,13 +10,10 @@ from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.table import natural_key
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.model.health import HealthReason
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.v1 import overview_pb2 as pb
 
 T = TypeVar("T")
-
-_SETTLED = (HealthReason.READY, HealthReason.EXITED, HealthReason.SCALED_TO_ZERO)
 
 
 class ClusterState(Struct, frozen=True):
@@ -31,7 +28,7 @@ class ClusterState(Struct, frozen=True):
     @property
     def changes_with_time(self) -> bool:
         """Whether a count or a service's health can change although no object does."""
-        is_unsettled = any(row.health is None or row.health.reason not in _SETTLED for row in self.services.values())
+        is_unsettled = any(row.health is None or not row.health.is_settled for row in self.services.values())
         return is_unsettled or any(counts.failed for counts in self.service_tasks.values())
 
 

@@ -35,7 +35,7 @@ class DiscoveryServicer(control_pb2_grpc.DiscoveryServicer):
         self._consensus = consensus
         self._semaphore = asyncio.Semaphore(CONCURRENT_LISTS_MAX)
         self._calls: Counter[str] = Counter()
-        self._service_list = ServiceListEncoder()
+        self._service_list = ServiceListEncoder(store)
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> Any:
         async with self._reading() as snapshot:

@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.encoding_cache import EncodingCache
+from pyswarm.manager.api.health_cache import HealthCache
 from pyswarm.manager.api.selection import find_services, in_stack
-from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.objects import ManagerStatus, Network, Node, Service
@@ -26,7 +27,8 @@ Redactor = Callable[[Any], Any]
 
 
 class ServiceListEncoder:
-    def __init__(self) -> None:
+    def __init__(self, store: Store) -> None:
+        self._healths = HealthCache(store)
         self._services = EncodingCache(pb.ListServicesResponse, "services", types_pb2.Service)
         self._networks = EncodingCache(pb.ListServicesResponse, "networks", types_pb2.Network)
 
@@ -42,10 +44,10 @@ class ServiceListEncoder:
         """Only a user, who has `rights`, gets the services' health: it quotes errors that are hidden from workers."""
 
         def with_statuses() -> list[tuple[Service, pb.ServiceStatus]]:
-            assessor, rows = Assessor(snapshot, now=now), []
+            assessor, rows = self._healths.assessor(snapshot, now=now), []
             for service in in_stack(find_services(snapshot, request.ids), request.stack):
                 counts = service_counts(snapshot, service)
-                health = masked(assessor.assess(service, desired=counts.desired).health, rights) if rights else None
+                health = masked(assessor.health(service, desired=counts.desired), rights) if rights else None
                 rows.append((service, status_message(service, counts, health)))
             return rows
 

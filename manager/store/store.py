@@ -160,6 +160,16 @@ class Store:
         with self._lock:
             return iter(tuple(self._history.after(version)))
 
+    def events_between(self, after_version: int, version: int) -> list[Event] | None:
+        """Return None if the history does not cover the range, as when `after_version` predates a restore."""
+        if not 0 < after_version <= version:
+            return None
+        try:
+            commits = self.history_after(after_version)
+        except VersionTooOld:
+            return None
+        return [event for commit in commits if commit.version <= version for event in commit.events]
+
     def history(self) -> tuple[Commit, ...]:
         """Return all commits in the history, oldest first."""
         with self._lock:

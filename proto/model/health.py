@@ -74,5 +74,10 @@ class ServiceHealth(Struct, frozen=True, omit_defaults=True, gc=False):
         return is_failing or self.reason in (HealthReason.UNSTABLE, HealthReason.UPDATE_PAUSED)
 
     @property
+    def is_settled(self) -> bool:
+        """Whether time alone cannot change it, but only a change of the service, its tasks or their nodes."""
+        return self.reason in (HealthReason.READY, HealthReason.EXITED, HealthReason.SCALED_TO_ZERO)
+
+    @property
     def text(self) -> str:
         return f"{self.message}: {self.cause}" if self.cause else self.message

@@ -28,6 +28,7 @@ from pyswarm.manager.core.orchestrator.moves.drain import decide_moves
 from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.features.reboots.checks import degraded_service_ids
 from pyswarm.manager.features.routes.task_pools import seconds_until_stable
+from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.objects import Move, Task
 from pyswarm.proto.model.routes import RouteOptions
@@ -90,7 +91,8 @@ def world_with(history: History, *, is_routed: bool = False, replicas: int = 1) 
 
 async def listed_row(world: AlertWorld) -> ServiceRow:
     request = control_pb2.ListServicesRequest(ids=["web"])
-    encoded = await ServiceListEncoder().encode(world.view, request, lambda each: each, rights=UNRESTRICTED, now=START)
+    encoder = ServiceListEncoder(Store())
+    encoded = await encoder.encode(world.view, request, lambda each: each, rights=UNRESTRICTED, now=START)
     (status,) = control_pb2.ListServicesResponse.FromString(encoded).statuses
     return row_with_status(world.objects["web"], status, assessed_at=START)
 

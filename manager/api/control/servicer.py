@@ -83,7 +83,7 @@ class ControlServicer(
         self._writer = writer
         self._consensus = consensus
         self._clock = clock
-        self._service_list = ServiceListEncoder()
+        self._service_list = ServiceListEncoder(store)
         self._listed_nodes = EncodingCache(pb.ListNodesResponse, "nodes", types_pb2.Node)
         self._nodes_of_tasks = EncodingCache(pb.ListTasksResponse, "nodes", types_pb2.Node)
         self._entropy = entropy

@@ -16,9 +16,7 @@ from pyswarm.manager.api.selection import one_service
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.transition import Event
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import VersionTooOld
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.v1 import overview_pb2 as pb
 from pyswarm.proto.v1 import overview_pb2_grpc, types_pb2
@@ -32,7 +30,7 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
 
     async def GetOverview(self, request: pb.GetOverviewRequest, context: Any) -> Any:
         snapshot, rights = await self._read(), caller_rights()
-        events = self._events_between(request.after_version, snapshot.version)
+        events = self._store.events_between(request.after_version, snapshot.version)
         counter = TaskCounter(snapshot, rights, now=self._clock.now())
 
         def count() -> tuple[Selection, pb.GetOverviewResponse]:
@@ -82,16 +80,6 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
     async def _read(self) -> Snapshot:
         await self._consensus.read_barrier()
         return self._store.view
-
-    def _events_between(self, after_version: int, version: int) -> list[Event] | None:
-        """Return None if the history does not cover the range, as when the client's version predates a restore."""
-        if not 0 < after_version <= version:
-            return None
-        try:
-            commits = self._store.history_after(after_version)
-        except VersionTooOld:
-            return None
-        return [event for commit in commits if commit.version <= version for event in commit.events]
 
 
 def _restriction(snapshot: Snapshot, rights: Rights, service: Service) -> str:

@@ -1,0 +1,48 @@
+"""Keep the health of settled services between listings, which then do not walk over those services' tasks."""
+
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.proto.model.health import ServiceHealth
+from pyswarm.proto.model.objects import Node, Service, Task
+
+_Entries = dict[str, tuple[int, ServiceHealth]]
+"""The desired count and the health, by service id."""
+
+
+class CachedAssessor:
+    """Assesses the services of one snapshot, and adds to the entries for its version."""
+
+    def __init__(self, assessor: Assessor, entries: _Entries) -> None:
+        self._assessor = assessor
+        self._entries = entries
+
+    def health(self, service: Service, *, desired: int) -> ServiceHealth:
+        if (entry := self._entries.get(service.id)) is not None and entry[0] == desired:
+            return entry[1]
+        health = self._assessor.assess(service, desired=desired).health
+        if health.is_settled:
+            self._entries[service.id] = desired, health
+        return health
+
+
+class HealthCache:
+    """Listings run in threads, so each gets its own copy of the entries, and the newest version's is kept."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._latest: tuple[int, _Entries] = 0, {}
+
+    def assessor(self, snapshot: Snapshot, *, now: float) -> CachedAssessor:
+        version, entries = self._latest
+        events = self._store.events_between(version, snapshot.version)
+        entries = {} if events is None else entries.copy()
+        for event in events or ():
+            match event.object:
+                case Task(service_id=service_id) | Service(id=service_id):
+                    entries.pop(service_id, None)
+                case Node():
+                    entries.clear()
+        if snapshot.version >= version:
+            self._latest = snapshot.version, entries
+        return CachedAssessor(Assessor(snapshot, now=now), entries)
