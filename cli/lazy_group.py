@@ -1,26 +1,26 @@
 """A command group that imports a command only when it is run, so that the command line starts quickly."""
 
 from collections.abc import Mapping, Sequence
-from importlib import import_module
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
+
+from pyswarm.common.module_table import load_entry
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 
 class Lazy(NamedTuple):
-    """Where a command lives (`package.module:attribute`), and the line `--help` shows for it."""
+    """Where a command lives (`module:attribute`; a leading dot stands for `commands`), and its line in `--help`."""
 
     target: str
     help: str
     is_hidden: bool = False
 
     def load(self) -> click.Command:
-        module, _, attribute = self.target.partition(":")
-        command: click.Command = getattr(import_module(module), attribute)
+        command: click.Command = load_entry(self.target, "pyswarm.cli.commands")
         return command
 
 

@@ -10,6 +10,8 @@ from contextlib import closing
 from contextvars import ContextVar
 from typing import Any, TypeVar, cast
 
+from pyswarm.common.exception_groups import first_error
+
 T = TypeVar("T")
 U = TypeVar("U")
 
@@ -48,8 +50,6 @@ async def await_both(first: Callable[[], Awaitable[T]], second: Callable[[], Cor
     if is_loop_deferred():
         return await first(), await second()
     import asyncio
-
-    from pyswarm.common.exception_groups import first_error
 
     try:
         async with asyncio.TaskGroup() as group:

@@ -5,17 +5,15 @@ The worker is not queried, so that streams and files remain available while it i
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from pyswarm.common.clients.container_lookup import lookup_container
+from pyswarm.common.clients.task_lookup import TaskMatch
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.engine.node import Node
+from pyswarm.engine.routes.cluster.managers import find_cluster_task
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
-
-if TYPE_CHECKING:
-    from pyswarm.common.clients.task_lookup import TaskMatch
 
 
 def is_standalone(container: pb.Container) -> bool:
@@ -43,12 +41,9 @@ async def find_container_id(node: Node, name: str) -> str:
     return (await find_container(node, name)).id
 
 
-async def _find_task(node: Node, reference: str) -> "TaskMatch | None":
+async def _find_task(node: Node, reference: str) -> TaskMatch | None:
     if node.record() is None:
         return None
-    # Imported lazily, so that a node outside a cluster never loads the managers' messages.
-    from pyswarm.engine.routes.cluster.managers import find_cluster_task
-
     return await find_cluster_task(node, reference)
 
 

@@ -1,4 +1,4 @@
-"""Clients of this node's other daemons, for the routes. Channels and protobuf modules are loaded on first use.
+"""Clients of this node's other daemons, for the routes. Channels are opened on first use.
 
 Calls raise SwarmErrors. The default timeout is 15 seconds, except for streams.
 """
@@ -13,12 +13,16 @@ from pyswarm.common.clients.managers import Managers, needs_manager_pool, open_m
 from pyswarm.common.daemon.supervisor_client import call_supervisor
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.rpc.client import ManagerPool, open_unix_channel
+from pyswarm.engine.buildkit.rendezvous import BuildKitState
 from pyswarm.engine.streams.execs import Execs
 from pyswarm.proto.errors import NotAManager
 from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1.build_pb2_grpc import BuilderStub
+from pyswarm.proto.v1.control_pb2_grpc import ControlStub
+from pyswarm.proto.v1.local_pb2_grpc import LocalNetworksStub, LocalStub
+from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
 
 if TYPE_CHECKING:
-    from pyswarm.engine.buildkit.rendezvous import BuildKitState
     from pyswarm.proto.v1.build_pb2_grpc import BuilderAsyncStub
     from pyswarm.proto.v1.control_pb2_grpc import ControlAsyncStub
     from pyswarm.proto.v1.local_pb2_grpc import LocalAsyncStub, LocalNetworksAsyncStub
@@ -49,6 +53,7 @@ class Node:
         self.paths = paths
         self.newest_version = newest_version
         self.execs = Execs()
+        self.buildkit = BuildKitState()
         self._channels: dict[Path, grpc.aio.Channel] = {}
         self._pools: dict[str, ManagerPool] = {}
         """Keyed by this node's id, which differs in each cluster. Has at most one entry."""
@@ -61,32 +66,18 @@ class Node:
 
     @cached_property
     def runtime(self) -> "RuntimeAsyncStub":
-        from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
-
         return RuntimeStub(self.channel(self.paths.runtime_socket))
 
     @cached_property
     def builder(self) -> "BuilderAsyncStub":
-        from pyswarm.proto.v1.build_pb2_grpc import BuilderStub
-
         return BuilderStub(self.channel(self.paths.runtime_socket))
 
     @cached_property
-    def buildkit(self) -> "BuildKitState":
-        from pyswarm.engine.buildkit.rendezvous import BuildKitState
-
-        return BuildKitState()
-
-    @cached_property
     def local(self) -> "LocalAsyncStub":
-        from pyswarm.proto.v1.local_pb2_grpc import LocalStub
-
         return LocalStub(self.channel(self.paths.worker_socket))
 
     @cached_property
     def local_networks(self) -> "LocalNetworksAsyncStub":
-        from pyswarm.proto.v1.local_pb2_grpc import LocalNetworksStub
-
         return LocalNetworksStub(self.channel(self.paths.worker_socket))
 
     @property
@@ -97,8 +88,6 @@ class Node:
 
     @cached_property
     def _control(self) -> "ControlAsyncStub":
-        from pyswarm.proto.v1.control_pb2_grpc import ControlStub
-
         return ControlStub(self.channel(self.paths.manager_socket))
 
     async def reset_manager_channel(self) -> None:

@@ -25,6 +25,7 @@ from pyswarm.common.retry import run_periodically
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.expired import bootstrap_address
 from pyswarm.common.rpc.forward import LeaderForwarder
+from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.common.rpc.server import (
     AuthInterceptor,
     ListenerKind,
@@ -37,7 +38,6 @@ from pyswarm.common.rpc.tls import (
     bootstrap_credentials,
     certificates_of,
     channel_credentials,
-    raft_ssl_contexts,
     server_credentials,
 )
 from pyswarm.common.stored_paths import path_exists

@@ -39,8 +39,8 @@ from pyswarm.proto.model.states import Availability, Role
 NODE_FILTERS = ("id", "name", "role", "membership", "node.label", "label")
 _CHOICES = {"role": ("worker", "manager"), "membership": ("accepted", "pending")}
 _LAZY = {
-    "reboot": Lazy("pyswarm.cli.commands.node_reboot:reboot", "Drain, reboot and restore nodes, one at a time."),
-    "stats": Lazy("pyswarm.cli.commands.usage:node_stats", "Display the resource usage of all or the named nodes."),
+    "reboot": Lazy(".node_reboot:reboot", "Drain, reboot and restore nodes, one at a time."),
+    "stats": Lazy(".usage:node_stats", "Display the resource usage of all or the named nodes."),
 }
 _detach_option = click.option("-d", "--detach", is_flag=True, help="Exit without waiting for the role to take effect")
 

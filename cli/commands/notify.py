@@ -25,7 +25,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.proto.model.notifications import SEVERITIES
 
-_LAZY = {"silence": Lazy("pyswarm.cli.commands.notify_silence:silence", "Hold back notifications for a while.")}
+_LAZY = {"silence": Lazy(".notify_silence:silence", "Hold back notifications for a while.")}
 
 
 @click.group(cls=CommandGroup, lazy=_LAZY, help="Manage notifications by mail, chat and webhook.")

@@ -1,8 +1,7 @@
 """Reach a manager from any node.
 
 A manager node calls its own manager over the unix socket. A worker calls the managers in its node record with the
-node's certificate, and fails over between them. Callers own the connections and the error messages. Protobuf modules
-are imported on first use, to keep the engine small.
+node's certificate, and fails over between them. Callers own the connections and the error messages.
 """
 
 from collections.abc import Awaitable, Callable
@@ -13,8 +12,10 @@ import grpc.aio
 
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import PermissionDenied, Reason
 from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1.control_pb2_grpc import ControlStub, DiscoveryStub
 
 T = TypeVar("T")
 
@@ -44,7 +45,6 @@ class Managers:
 
     async def read(self, method: str, request: object, *, timeout_seconds: float | None = None) -> Any:
         """Call ListServices, ListTasks or ListNodes. Workers may not use Control, so they use Discovery."""
-        from pyswarm.proto.v1.control_pb2_grpc import DiscoveryStub
 
         def rpc(channel: grpc.aio.Channel) -> Any:
             stub = DiscoveryStub(channel) if self.is_from_worker else self._control
@@ -54,8 +54,6 @@ class Managers:
 
     @cached_property
     def _control(self) -> Any:
-        from pyswarm.proto.v1.control_pb2_grpc import ControlStub
-
         assert not isinstance(self._connection, ManagerPool)
         return ControlStub(self._connection)
 
@@ -67,6 +65,4 @@ def needs_manager_pool(record: NodeRecord) -> bool:
 
 def open_manager_pool(paths: NodePaths, record: NodeRecord) -> ManagerPool:
     """Return a pool of the managers in `record`. Each new connection reads the node's current certificate."""
-    from pyswarm.common.rpc.tls import channel_credentials
-
     return ManagerPool([manager.addr for manager in record.managers], lambda: channel_credentials(paths.certificates))

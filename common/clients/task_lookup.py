@@ -6,7 +6,8 @@ Only list calls that every release has are used. The matching itself is in `rule
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from pyswarm.common.rules.reference_resolution import id_in, resolve, service_in, task_candidate
+from pyswarm.common.rules.reference_resolution import id_in, resolve, service_in
+from pyswarm.common.rules.task_references import task_candidate
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import Node, Service, Task

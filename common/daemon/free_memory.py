@@ -6,6 +6,7 @@ daemon.
 """
 
 import asyncio
+import ctypes
 import time
 from collections.abc import Callable
 
@@ -19,8 +20,6 @@ It must exceed what an idle manager uses between two checks.
 
 def trim_heap() -> None:
     """Return freed heap memory to the kernel. musl has no such call, and needs none."""
-    import ctypes
-
     if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
         trim(ctypes.c_size_t(0))
 

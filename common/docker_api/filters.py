@@ -4,15 +4,13 @@ The values of one key are alternatives, but all labels must match. A key that is
 """
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 from msgspec import Struct
 
 from pyswarm.common.docker_api.times import parse_time_or_age
 from pyswarm.common.values.patterns import SLOW_PATTERN_REMEDY, may_be_slow
 from pyswarm.proto.errors import InvalidArgument
-
-_FORMAT_REMEDY = 'Write filters as {"label": ["a=b"]} or {"label": {"a=b": true}}.'
 
 
 class Filters(Struct, frozen=True):
@@ -67,24 +65,6 @@ class Filters(Struct, frozen=True):
 
 
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
-
-
-def parse_filters(text: str, known: Collection[str]) -> Filters:
-    """Parse filters in list or map form. Raises InvalidArgument, also for a key that is not in `known`."""
-    from pyswarm.common.docker_api.json_object import parse_json  # commands start faster without json
-
-    document = parse_json(text, what="filter") if text else None
-    if not isinstance(document, dict | None):
-        raise InvalidArgument("invalid filter", remedy=_FORMAT_REMEDY)
-    filters = {}
-    for key, values in (document or {}).items():
-        if key not in known:
-            raise InvalidArgument(f"Invalid filter '{key}'", remedy=f"Valid filters: {', '.join(sorted(known))}.")
-        if not isinstance(values, dict | list | None) or not all(isinstance(value, str) for value in values or ()):
-            raise InvalidArgument("invalid filter", remedy=_FORMAT_REMEDY)
-        if values:
-            filters[key] = tuple(values)
-    return Filters(filters)
 
 
 def _has_label(labels: Mapping[str, str], label_filter: str) -> bool:

@@ -4,6 +4,7 @@ import re
 from datetime import UTC, datetime
 from typing import Final
 
+from pyswarm.common.values.units import parse_duration
 from pyswarm.proto.errors import InvalidArgument
 
 NEVER: Final = "0001-01-01T00:00:00Z"
@@ -44,8 +45,6 @@ def parse_timestamp(text: str, *, what: str) -> float:
 
 def parse_time_or_age(text: str, *, now: float) -> float:
     """Parse a timestamp, a date, or an age such as `24h`. A date without a zone is local, as in Docker."""
-    from pyswarm.common.values.units import parse_duration  # commands that only format times start faster
-
     try:
         return float(text) if text.replace(".", "", 1).isdigit() and text.isascii() else now - parse_duration(text)
     except InvalidArgument:

@@ -4,12 +4,16 @@ import array
 import ipaddress
 import socket
 import struct
+import sys
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from pyswarm.common.platforms import require_linux
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import API_PORT
+
+if sys.platform != "win32":
+    import fcntl
 
 _SIOCGIFCONF = 0x8912
 _IFREQ_BYTES = 40
@@ -81,8 +85,6 @@ def listen_address(requested: str, addresses: Sequence[InterfaceAddress]) -> str
 def machine_addresses() -> list[InterfaceAddress]:
     """Return this machine's IPv4 addresses, in the kernel's order."""
     require_linux()
-    import fcntl
-
     buffer = array.array("B", bytes(_IFREQ_BYTES * _INTERFACES_MAX))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         request = struct.pack("iL", len(buffer), buffer.buffer_info()[0])

@@ -8,6 +8,7 @@ import os
 import re
 import select
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -69,8 +70,6 @@ def run_helper(
 
 def _run_portably(command: Sequence[str], input_data: bytes) -> tuple[int, bytes]:
     """Run the helper with `subprocess`. Used by the CLI on macOS and Windows, where forking is allowed."""
-    import subprocess
-
     try:
         process = subprocess.run(
             command, input=input_data, stdout=subprocess.PIPE, timeout=TIMEOUT_SECONDS, check=False

@@ -5,8 +5,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from pyswarm.common.node.addresses import InterfaceAddress, listen_address
+from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import ClusterSpec
 
 _REMEDY = (
     "Give --data-path-addr an address at which the other nodes reach this one: `ip address` lists this machine's "
@@ -39,10 +41,6 @@ def network_settings(pools: Sequence[str], *, mask_length: int | None, port: int
     settings = {"default_addr_pools": subnets, "subnet_size": mask_length, "data_path_port": port}
     settings = {name: value for name, value in settings.items() if value}
     if settings:
-        # Imported lazily: the model takes longer to import than everything else these commands need.
-        from pyswarm.common.validation.specs import validate_cluster_spec
-        from pyswarm.proto.model.spec import ClusterSpec
-
         spec = ClusterSpec(default_address_pools=subnets, subnet_size=mask_length or 0, data_path_port=port or 0)
         validate_cluster_spec(spec)
     return settings

@@ -17,6 +17,9 @@ from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.paths import NodePaths
 
+if sys.platform == "win32":
+    import winreg
+
 log = get_logger(__name__)
 
 DUPLICATE_REMEDY: Final = (
@@ -99,8 +102,6 @@ def _membership(paths: NodePaths) -> str:
 def _boot_id() -> str:
     """Return a line that changes with each boot."""
     if sys.platform == "win32":
-        import winreg
-
         # Windows builds the volatile hive HARDWARE at each boot. This is when it wrote the key, in units of 100 ns.
         with winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, r"HARDWARE\DESCRIPTION") as key:
             return f"{winreg.QueryInfoKey(key)[2]}\n"

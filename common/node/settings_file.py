@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyswarm.common.atomic_file import Sync, open_atomic
+from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.log import configure, get_logger
 from pyswarm.common.node.data_root import data_root_error
 from pyswarm.common.node_config.parse import ParsedConfig, complete, read_text, validate_config_values
@@ -123,13 +124,7 @@ def _save(file: Path, config: ParsedConfig) -> None:
 
 def main() -> None:
     """Validate the file; `pyswarmd --validate` runs this."""
-    import argparse  # not at the top: every daemon imports this module
-
-    parser = argparse.ArgumentParser(description="check config.toml")
-    parser.add_argument(
-        "--root", default=None, help="root directory for state and sockets (default: PYSWARM_ROOT or /)"
-    )
-    paths = NodePaths.from_environment(parser.parse_args().root)
+    paths = NodePaths.from_environment(read_arguments("pyswarmd --validate", "check config.toml").root)
     try:
         check_settings(paths)
     except InvalidArgument as error:

@@ -6,6 +6,7 @@ from pathlib import PurePosixPath
 
 from pyswarm.common.specs.generic_resources import parse_inventory
 from pyswarm.common.values.capability_names import CAPABILITIES
+from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.resources import GenericResource
 
@@ -122,9 +123,6 @@ def count_or_auto(value: object) -> int | None:
 def size_or_auto(value: object) -> int | None:
     if not isinstance(value, str) or value == "auto":
         return count_or_auto(value)
-    # Imported late: it loads `decimal`, which no daemon needs for the default.
-    from pyswarm.common.values.units import parse_bytes
-
     try:
         return parse_bytes(value)
     except InvalidArgument as error:

@@ -7,6 +7,7 @@ are those for containers. They are imported only if a key is set, because every 
 import ipaddress
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 from pyswarm.common.node_config import checks
 from pyswarm.proto.model.spec import LOG_DRIVERS, ContainerSpec, LogDriver, Ulimit
@@ -31,8 +32,6 @@ def registry_mirrors(value: object) -> tuple[str, ...]:
 
 
 def _mirror(text: str) -> str:
-    from urllib.parse import urlsplit
-
     if "@" in text:
         raise ExplainedError("a mirror's URL contains a user name or password. Use `pyswarm login MIRROR` instead.")
     url = urlsplit(text)

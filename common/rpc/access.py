@@ -8,6 +8,7 @@ megabyte.
 from collections.abc import Mapping
 from contextlib import suppress
 from importlib import import_module
+from pkgutil import iter_modules
 from typing import Any
 
 from msgspec import Struct
@@ -62,8 +63,6 @@ def rule_of(method: str) -> Rule:
 
 def rules() -> Mapping[str, Rule]:
     """Import the whole protocol, and return {"/package.Service/Method": rule} for each method that has one."""
-    from pkgutil import iter_modules
-
     for module in iter_modules(v1.__path__, f"{v1.__name__}."):
         if module.name.endswith("_pb2"):
             for service in import_module(module.name).DESCRIPTOR.services_by_name.values():

@@ -4,8 +4,6 @@ The source is read at every use, so the next connection picks up a renewed certi
 """
 
 import os
-import ssl
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -14,9 +12,7 @@ import grpc
 
 from pyswarm.proto import IS_TLS_1_3_ONLY
 from pyswarm.proto.errors import FailedPrecondition
-
-_NO_CHECK_TIME = 0x200000
-"""X509_V_FLAG_NO_CHECK_TIME of OpenSSL's x509_vfy.h."""
+from pyswarm.proto.legacy_imports import serve_old_names
 
 CERTIFICATE_READ_ATTEMPTS = 10
 """How many times a reader tries when a concurrent renewal replaces the files."""
@@ -130,33 +126,4 @@ def _reloading_credentials(source: Source, *, require_client: bool) -> grpc.Serv
     )
 
 
-def raft_ssl_contexts(source: Source) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Return (server, client) contexts for streams between managers: TLS 1.3, both certificates required.
-
-    Neither host names nor times are checked: the transport compares the peer's node id and role instead, and handles
-    expired certificates itself.
-    """
-    certificates = certificates_of(source)
-    return _mutual_tls_context(ssl.PROTOCOL_TLS_SERVER, *certificates), _mutual_tls_context(
-        ssl.PROTOCOL_TLS_CLIENT, *certificates
-    )
-
-
-def _mutual_tls_context(side: int, root: bytes, certificate: bytes, key: bytes) -> ssl.SSLContext:
-    if sys.platform != "linux":
-        raise AssertionError("managers run on Linux")
-    context = ssl.SSLContext(side)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_REQUIRED
-    context.verify_flags |= _NO_CHECK_TIME  # Python has no constant for this flag
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an imported root may be an intermediate CA
-    context.load_verify_locations(cadata=root.decode())
-    # Python loads keys only from files. Use an in-memory file, so that the key matches this certificate.
-    descriptor = os.memfd_create("node", os.MFD_CLOEXEC)
-    try:
-        os.write(descriptor, certificate + key)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-    finally:
-        os.close(descriptor)
-    return context
+serve_old_names(__name__)

@@ -13,15 +13,10 @@ The forms with a service may end in `@NODE`, as the prefixes of `service logs` d
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from pyswarm.common.docker_api.shown_ids import shown_id
-from pyswarm.common.values.container_name import container_name
 from pyswarm.proto.errors import InvalidArgument
-
-if TYPE_CHECKING:
-    from pyswarm.proto.model.objects import Node, Service, Task
-    from pyswarm.proto.v1.runtime_pb2 import Container
 
 _MATCHES_IN_ERROR_MAX: Final = 5
 _HEXADECIMAL: Final = re.compile(r"[0-9a-f]{1,64}")
@@ -88,43 +83,6 @@ def may_be_shown_id(reference: str) -> bool:
     return _HEXADECIMAL.fullmatch(reference) is not None
 
 
-def task_candidate(
-    task: "Task", service: "Service | None", node: "Node | None", *, former_name: str = "", docker_slots: bool = False
-) -> Candidate:
-    """Build a task's candidate. `former_name` is used as the service's name if the service has been removed.
-
-    Docker's API numbers a replicated job's slots from 0, and pyswarm from 1. `docker_slots` selects Docker's numbering.
-    """
-    service_name = service.spec.name if service is not None else former_name or task.service_id
-    node_names = (task.node_id, node.description.hostname, node.spec.name) if node is not None else (task.node_id,)
-    nodes = tuple(filter(None, node_names))
-    slots = other_slots = _slot_spellings(task.slot, nodes)
-    if service is not None and service.spec.mode.replicated_job is not None and task.slot:
-        from_zero = _slot_spellings(task.slot - 1, nodes)
-        slots, other_slots = (from_zero, slots) if docker_slots else (slots, from_zero)
-    from pyswarm.proto.model.states import TaskState  # `ps` starts faster without the model
-
-    # After a failed start-first update the newest task is dead, and the one before it still serves.
-    rank = (task.desired_state <= TaskState.COMPLETE, task.job_iteration, task.attempt, task.created_at, task.version)
-    name = f"{service_name}.{task.slot or task.node_id}.{task.id}"
-    return Candidate(task.id, name, (service_name, task.service_id), slots, nodes, other_slots, rank)
-
-
-def container_candidate(container: "Container", *, hostname: str = "") -> Candidate:
-    """Build a container's candidate. `hostname` is its node's hostname."""
-    from pyswarm.proto.v1 import runtime_pb2  # `service ls` starts faster without the runtime's messages
-
-    labels = container.config.labels
-    candidate = named_candidate(
-        container.id,
-        container_name(container.id, container.config),
-        service_id=labels.get("pyswarm.service", ""),
-        nodes=(labels.get("pyswarm.node", ""), hostname),
-    )
-    is_running = container.state in (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
-    return candidate._replace(rank=(is_running, container.created_at))
-
-
 def named_candidate(id: str, name: str, *, service_id: str = "", nodes: Iterable[str] = ()) -> Candidate:
     """Build a candidate from just its id and name. A task's name is `SERVICE.SLOT.ID`."""
     if not name.endswith(f".{id}"):
@@ -174,7 +132,7 @@ def _split(reference: str) -> tuple[str, str, str]:
     return service, rest, node
 
 
-def _slot_spellings(slot: int, nodes: tuple[str, ...]) -> tuple[str, ...]:
+def slot_spellings(slot: int, nodes: tuple[str, ...]) -> tuple[str, ...]:
     return (str(slot),) if slot else (*nodes, _GLOBAL_SLOT)
 
 

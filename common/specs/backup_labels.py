@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from pyswarm.common.problems import Problem, problems_from
+from pyswarm.common.restic.retention import parse_keep
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.proto.model.spec import CronSchedule, Mount, TaskSpec, mounts_of
@@ -61,7 +62,4 @@ def policy_problems(policy: BackupPolicy) -> Iterator[Problem]:
     if policy.schedule:
         yield from problems_from(lambda text: check_schedule(CronSchedule(text)), policy.schedule)
     if policy.keep:
-        # Imported on first use: every client and manager validates specs, and few have backups.
-        from pyswarm.common.restic.retention import parse_keep
-
         yield from problems_from(parse_keep, policy.keep)

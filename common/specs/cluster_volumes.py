@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.problems import Problem, problems_from, raise_if_any
+from pyswarm.common.restic.retention import parse_keep
 from pyswarm.common.specs.backup_labels import TARGET_LABEL, policy_problems
 from pyswarm.common.specs.volume_options import CLUSTER as CLUSTER
 from pyswarm.common.specs.volume_options import is_cluster_mount as is_cluster_mount
@@ -218,11 +219,8 @@ def _snapshot_problems(key: str, value: str) -> Iterator[Problem]:
     policy = BackupPolicy(schedule=value) if key == "snapshot-schedule" else BackupPolicy(keep=value)
     if problems := list(policy_problems(policy)):
         yield from problems
-    elif policy.keep:
-        from pyswarm.common.restic.retention import parse_keep  # imported lazily, as in `policy_problems`
-
-        if (count := sum(parse_keep(value).values())) > SCHEDULED_SNAPSHOTS_MAX:
-            yield Problem(
-                f"it keeps up to {count} snapshots",
-                f"Use counts that add up to at most {SCHEDULED_SNAPSHOTS_MAX}, and backups for a longer history.",
-            )
+    elif policy.keep and (count := sum(parse_keep(value).values())) > SCHEDULED_SNAPSHOTS_MAX:
+        yield Problem(
+            f"it keeps up to {count} snapshots",
+            f"Use counts that add up to at most {SCHEDULED_SNAPSHOTS_MAX}, and backups for a longer history.",
+        )

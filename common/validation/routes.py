@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from pyswarm.common.problems import Problem, problems_from
+from pyswarm.common.validation.route_options import options_problems
 from pyswarm.common.values.routes import (
     ANY_HOST,
     ROUTE_PROTOCOLS,
@@ -69,8 +70,6 @@ def route_problems(route: Route) -> Iterator[Problem]:
         yield from problems_from(parse_target_port, str(route.target_port))
     label = f"route {format_address(route)}"
     if route.options != NO_OPTIONS:
-        from pyswarm.common.validation.route_options import options_problems  # most clusters have no route
-
         yield from (Problem(f"{label}: {problem.message}", problem.remedy) for problem in options_problems(route))
     if route.protocol not in ROUTE_PROTOCOLS:
         yield Problem(f"{label}: unknown protocol {route.protocol!r}", "A route's protocol is https or http.")

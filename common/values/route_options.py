@@ -5,6 +5,7 @@ Their limits, and the rules for combining them, are in validation/route_options.
 
 import math
 from collections.abc import Callable, Mapping
+from ipaddress import IPv6Interface, ip_interface
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -42,8 +43,6 @@ def parse_secret_name(text: str) -> str:
 
 def parse_network(text: str) -> str:
     """Return an IPv4 or IPv6 network in normalized CIDR notation. A single address becomes a /32 or /128."""
-    from ipaddress import IPv6Interface, ip_interface
-
     try:
         interface = ip_interface(text.strip() if len(text) <= _NETWORK_CHARACTERS_MAX and "%" not in text else "")
     except ValueError:

@@ -8,10 +8,3 @@ STANDALONE_ID_CHARACTERS: Final = 64
 def is_standalone_id(id: str) -> bool:
     """Whether this is the id of a standalone container or a node-local network. Cluster ids have 25 characters."""
     return len(id) == STANDALONE_ID_CHARACTERS
-
-
-def built_in_id(name: str) -> str:
-    """Return the id under which a node shows `bridge`, `host` or `none`."""
-    from hashlib import sha256  # loading OpenSSL would slow down every list command
-
-    return sha256(f"network {name}".encode()).hexdigest()

@@ -10,6 +10,7 @@ from typing import IO
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.dockerfile.patterns import ignore_patterns
+from pyswarm.engine.buildkit import filesend
 from pyswarm.engine.buildkit.filesync import RemoteDirectory
 from pyswarm.engine.buildkit.runtime_build import Archive, BuildInputs, RuntimeBuild
 from pyswarm.engine.buildkit.session import Session
@@ -111,8 +112,6 @@ class Solver:
         )
 
     async def _export(self, session: Session, number: int, kind: str, result: pb.BuildResult) -> None:
-        from pyswarm.engine.buildkit import filesend
-
         async with self._step("sending files" if kind == "local" else "sending tarball"):
             if kind == "docker":
                 save_request = runtime_pb2.SaveImagesRequest(references=result.names or [result.image_id])

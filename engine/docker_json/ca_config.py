@@ -11,6 +11,7 @@ from typing import Final
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.pki.external_ca import ReadFile, check_count, external_ca_from_fields
 from pyswarm.common.pki.imported_ca import import_ca
+from pyswarm.common.pki.pem_files import read_regular_file
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import ExternalCA, RootCA
 
@@ -19,7 +20,7 @@ _FIELD_OF_OPTION: Final = {"tls-ca": "cacert", "cert": "cert", "key": "key"}
 """Maps each option to the corresponding field of `pyswarm init --external-ca`."""
 
 
-def read_new_ca(config: RecordingObject, read: ReadFile, *, now: float) -> RootCA | None:
+def read_new_ca(config: RecordingObject, read: ReadFile = read_regular_file, *, now: float) -> RootCA | None:
     """Return the CA that a `swarm init` request supplies, or None to generate one. Raises InvalidArgument."""
     external_cas, key = read_external_cas(config, read), config.text("SigningCAKey")
     certificates = _ca_certificates(config, read)
@@ -44,7 +45,7 @@ def read_new_ca(config: RecordingObject, read: ReadFile, *, now: float) -> RootC
 
 
 def read_external_cas(
-    config: RecordingObject, read: ReadFile, stored: Sequence[ExternalCA] = ()
+    config: RecordingObject, read: ReadFile = read_regular_file, stored: Sequence[ExternalCA] = ()
 ) -> tuple[ExternalCA, ...]:
     """Return the request's external CAs. Raises InvalidArgument.
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pyswarm.common.docker_api.cluster.meta_json import Json
 from pyswarm.common.docker_api.cluster.service_json import spec_json
 from pyswarm.common.docker_api.cluster.template_json import CONTAINER_EXTENSIONS, template_json
-from pyswarm.common.values.standalone_ids import built_in_id
+from pyswarm.common.docker_api.shown_ids import built_in_id
 from pyswarm.proto.model.networks import BUILT_IN, PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import AS_SENT_BYTES_MAX, AsSent
 from pyswarm.proto.model.spec import ConfigReference, Mount, SecretReference, ServiceSpec, TaskSpec

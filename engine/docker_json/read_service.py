@@ -11,8 +11,8 @@ from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.docker_api.cluster.service_json import PORT_CONFIG
 from pyswarm.common.docker_api.cluster.template_json import RESTART_POLICY
 from pyswarm.common.docker_api.field_tables import from_json
+from pyswarm.common.docker_api.shown_ids import built_in_id
 from pyswarm.common.specs.constraint import label_preferences
-from pyswarm.common.values.standalone_ids import built_in_id
 from pyswarm.engine.docker_json.read_container import read_container
 from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference

@@ -5,8 +5,9 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from pyswarm.common.docker_api.filters import Filters, parse_filters
+from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
+from pyswarm.common.docker_api.query_filters import parse_filters
 from pyswarm.common.docker_api.times import parse_timestamp
 from pyswarm.engine.http.body import RequestReader
 from pyswarm.engine.http.errors import HttpError

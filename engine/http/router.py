@@ -1,9 +1,9 @@
 """Route requests to handlers. A route module is imported when its part of the API is first requested."""
 
-import importlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from pyswarm.common.module_table import load_entry
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response
 
@@ -72,8 +72,8 @@ class Router:
 
     def _routes(self, segment: str) -> Sequence[Route]:
         if segment in self._modules and segment not in self._loaded:
-            modules = [importlib.import_module(f"{self._package}.{name}") for name in self._modules[segment]]
-            routes: list[Route] = [route for module in modules for route in module.routes.all]
+            tables: list[Routes] = [load_entry(f".{name}:routes", self._package) for name in self._modules[segment]]
+            routes = [route for table in tables for route in table.all]
             # Names may contain slashes, so try paths without a name first, then the longest suffix.
             self._loaded[segment] = sorted(routes, key=lambda route: (route.after is not None, -len(route.after or "")))
         return self._loaded.get(segment, ())

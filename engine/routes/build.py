@@ -21,6 +21,7 @@ from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import OnDisconnect, Response, empty, json_response, progress
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import FOREVER_SECONDS
+from pyswarm.engine.routes import buildkit_classic
 from pyswarm.engine.routes.build_query import Ulimit, ignored_parameters, step_limits, typed_query
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -36,8 +37,6 @@ _UNSUPPORTED = ("squash", "cgroupparent", "outputs")
 @routes.on("POST", "/build", precondition=400)
 async def build(request: Request) -> Response:
     if request.text("version") == "2":
-        from pyswarm.engine.routes import buildkit_classic
-
         return await buildkit_classic.build(request)
     # A client may half-close after sending its tar, and a step may produce no output for a long time.
     return progress(_lines(request, _build_request(request)), on_disconnect=OnDisconnect.CANCEL)

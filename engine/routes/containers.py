@@ -107,7 +107,7 @@ async def inspect(request: Request) -> Response:
             image = await find_image(node, view.container.image_id, with_sizes=True)
             result["SizeRootFs"] += image.details.unpacked_bytes
     if request.name == view.container.id != view.id:
-        # Imported lazily, so that a node outside a cluster never loads the managers' messages.
+        # Imported lazily, so that a node without tasks never loads the cluster's routes.
         from pyswarm.engine.routes.task_fields import task_fields
 
         result |= await task_fields(request)

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.common.clients.stored_logins import StoredLogins
 from pyswarm.common.values.image_reference import ImageReference
 from pyswarm.engine.docker_json.image_json import distribution_json
 from pyswarm.engine.docker_json.image_progress import (
@@ -33,6 +34,7 @@ from pyswarm.engine.routes.image_lookup import find_image
 from pyswarm.engine.routes.registry_errors import docker_registry_errors
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Reason, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1.control_pb2 import GetRemoteImageRequest
 
 routes = Routes()
 
@@ -115,10 +117,6 @@ async def distribution(request: Request) -> Response:
 
 
 async def _describe_remote_image(node: Node, reference: str, login: pb.RegistryLogin) -> pb.RemoteImage:
-    # Imported here so that a pull does not load the managers' messages.
-    from pyswarm.common.clients.stored_logins import StoredLogins
-    from pyswarm.proto.v1.control_pb2 import GetRemoteImageRequest
-
     if not node.has_local_access:
         query = GetRemoteImageRequest(reference=reference, as_node=True, login=login)
         return (await node.control.GetRemoteImage(query, timeout=_REGISTRY_SECONDS)).image

@@ -11,8 +11,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.networks import PREDEFINED
+from pyswarm.common.docker_api.shown_ids import built_in_id
 from pyswarm.common.log import get_logger
-from pyswarm.common.values.standalone_ids import built_in_id
 from pyswarm.engine.node import Node
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError, Unavailable

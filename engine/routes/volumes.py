@@ -5,7 +5,7 @@ As in Docker, a volume of this node hides a cluster volume of the same name, whi
 
 import secrets
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.prune import (
@@ -22,11 +22,9 @@ from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import FOREVER_SECONDS, Node
+from pyswarm.engine.routes.cluster.volumes import ClusterVolumeRequests
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
-
-if TYPE_CHECKING:
-    from pyswarm.engine.routes.cluster.volumes import ClusterVolumeRequests
 
 routes = Routes()
 
@@ -128,7 +126,7 @@ async def prune(request: Request) -> Response:
     return json_response({"VolumesDeleted": deleted, "SpaceReclaimed": reclaimed})
 
 
-async def _cluster_volumes_or_none(request: Request) -> "ClusterVolumeRequests | None":
+async def _cluster_volumes_or_none(request: Request) -> ClusterVolumeRequests | None:
     """Return None for an older client, or if no manager is running here. A locked manager counts as not running."""
     node = request.node
     if request.version < _CLUSTER_VOLUMES_VERSION or not node.paths.manager_socket.exists():
@@ -137,12 +135,10 @@ async def _cluster_volumes_or_none(request: Request) -> "ClusterVolumeRequests |
     return await _cluster_volumes(node) if record is not None and record.is_manager else None
 
 
-async def _cluster_volumes(node: Node) -> "ClusterVolumeRequests":
+async def _cluster_volumes(node: Node) -> ClusterVolumeRequests:
     """Raises NotAManager."""
     node.require_manager()
     await node.reset_manager_channel()
-    from pyswarm.engine.routes.cluster.volumes import ClusterVolumeRequests
-
     return ClusterVolumeRequests(node)
 
 

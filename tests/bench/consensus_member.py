@@ -26,8 +26,9 @@ from pyswarm.common import log as logging
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
-from pyswarm.common.rpc.tls import channel_credentials, raft_ssl_contexts, server_credentials
+from pyswarm.common.rpc.tls import channel_credentials, server_credentials
 from pyswarm.manager.api.audit.auditor import Auditor
 from pyswarm.manager.api.audit.interceptor import AuditInterceptor
 from pyswarm.manager.api.audit.log import AuditLogs

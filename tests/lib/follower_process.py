@@ -14,7 +14,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.raft.raft_lab import Ledger
 
-from pyswarm.common.rpc.tls import raft_ssl_contexts
+from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings

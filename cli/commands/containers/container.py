@@ -38,44 +38,41 @@ from pyswarm.common.docker_api import container_list
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1.types_pb2 import LogLines
 
-_COMMANDS = "pyswarm.cli.commands"
 _LAZY = {
     "attach": Lazy(
-        f"{_COMMANDS}.containers.attach:attach",
+        ".containers.attach:attach",
         "Attach local standard input, output, and error streams to a running container.",
     ),
-    "commit": Lazy(f"{_COMMANDS}.images.commit_export:commit", "Create a new image from a container's changes."),
-    "cp": Lazy(f"{_COMMANDS}.containers.cp:copy", "Copy files/folders between a container and the local filesystem."),
-    "create": Lazy(f"{_COMMANDS}.containers.run:create", "Create a new container on this node and print its ID."),
+    "commit": Lazy(".images.commit_export:commit", "Create a new image from a container's changes."),
+    "cp": Lazy(".containers.cp:copy", "Copy files/folders between a container and the local filesystem."),
+    "create": Lazy(".containers.run:create", "Create a new container on this node and print its ID."),
     "diff": Lazy(
-        f"{_COMMANDS}.images.commit_export:diff",
+        ".images.commit_export:diff",
         "Inspect changes to a container's filesystem: added (A), changed (C) and deleted (D) files.",
     ),
     "events": Lazy(
-        f"{_COMMANDS}.containers.events:events",
+        ".containers.events:events",
         "Stream real-time events of this node's containers, until interrupted: create, start, oom, die, kill,"
         " stop, pause, unpause, update, destroy, exec_start, exec_die, attach, detach, health_status.",
     ),
-    "exec": Lazy(f"{_COMMANDS}.containers.exec:execute", "Execute a command in a running container."),
-    "export": Lazy(f"{_COMMANDS}.images.commit_export:export", "Export a container's filesystem as a tar archive."),
-    "port": Lazy(
-        f"{_COMMANDS}.containers.standalone:port", "List port mappings or a specific mapping for the container."
-    ),
-    "prune": Lazy(f"{_COMMANDS}.prune:prune_containers", "Remove all stopped containers and their logs."),
-    "rename": Lazy(f"{_COMMANDS}.containers.standalone:rename", "Rename a container."),
-    "restart": Lazy(f"{_COMMANDS}.containers.standalone:restart", "Restart one or more containers."),
+    "exec": Lazy(".containers.exec:execute", "Execute a command in a running container."),
+    "export": Lazy(".images.commit_export:export", "Export a container's filesystem as a tar archive."),
+    "port": Lazy(".containers.standalone:port", "List port mappings or a specific mapping for the container."),
+    "prune": Lazy(".prune:prune_containers", "Remove all stopped containers and their logs."),
+    "rename": Lazy(".containers.standalone:rename", "Rename a container."),
+    "restart": Lazy(".containers.standalone:restart", "Restart one or more containers."),
     "run": Lazy(
-        f"{_COMMANDS}.containers.run:run_container",
+        ".containers.run:run_container",
         "Create and run a new container on this node; no cluster is needed.",
     ),
-    "start": Lazy(f"{_COMMANDS}.containers.run:start", "Start one or more created or stopped containers."),
+    "start": Lazy(".containers.run:start", "Start one or more created or stopped containers."),
     "stats": Lazy(
-        f"{_COMMANDS}.containers.stats:stats",
+        ".containers.stats:stats",
         "Display a live stream of resource usage statistics for the running or the named containers, until Ctrl-C.",
     ),
-    "top": Lazy(f"{_COMMANDS}.containers.stats:top", "Display the running processes of a container."),
+    "top": Lazy(".containers.stats:top", "Display the running processes of a container."),
     "update": Lazy(
-        f"{_COMMANDS}.containers.standalone:update",
+        ".containers.standalone:update",
         "Update the resource limits of one or more containers, running or not.",
     ),
 }

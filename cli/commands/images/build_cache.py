@@ -24,7 +24,7 @@ from pyswarm.proto.v1 import build_pb2 as pb
 
 _KINDS = ("regular", "source.local", "source.http", "source.git.checkout", "exec.cachemount")
 
-_LAZY = {"build": Lazy("pyswarm.cli.commands.images.build:build", "Build an image from a Dockerfile.")}
+_LAZY = {"build": Lazy(".images.build:build", "Build an image from a Dockerfile.")}
 
 
 @click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the build cache of this node.")

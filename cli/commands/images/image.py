@@ -41,21 +41,20 @@ from pyswarm.common.docker_api import image_list
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument, SwarmError, Unavailable
 
-_COMMANDS = "pyswarm.cli.commands"
 _LAZY = {
-    "build": Lazy(f"{_COMMANDS}.images.build:build", "Build an image from a Dockerfile."),
+    "build": Lazy(".images.build:build", "Build an image from a Dockerfile."),
     "import": Lazy(
-        f"{_COMMANDS}.images.commit_export:import_image",
+        ".images.commit_export:import_image",
         "Import a tarball, which may be compressed, to create an image with one layer.",
     ),
     "load": Lazy(
-        f"{_COMMANDS}.images.transfer:load",
+        ".images.transfer:load",
         "Load images from a tar archive or STDIN (an OCI layout, or the output of `docker save`).",
     ),
-    "prune": Lazy(f"{_COMMANDS}.images.prune:prune", "Remove unused images."),
-    "push": Lazy(f"{_COMMANDS}.images.transfer:push", "Upload an image to a registry, or to the cluster."),
+    "prune": Lazy(".images.prune:prune", "Remove unused images."),
+    "push": Lazy(".images.transfer:push", "Upload an image to a registry, or to the cluster."),
     "save": Lazy(
-        f"{_COMMANDS}.images.transfer:save",
+        ".images.transfer:save",
         "Save one or more images to a tar archive, which `image load`, `docker load` and OCI tools can read.",
     ),
 }

@@ -45,14 +45,11 @@ _CHOICES = {
     "type": ("custom", "builtin"),
 }
 
-_COMMANDS = "pyswarm.cli.commands"
 _LAZY = {
-    "connect": Lazy(f"{_COMMANDS}.networks.connect:connect", "Connect a container on this node to a network."),
-    "disconnect": Lazy(
-        f"{_COMMANDS}.networks.connect:disconnect", "Disconnect a container on this node from a network."
-    ),
+    "connect": Lazy(".networks.connect:connect", "Connect a container on this node to a network."),
+    "disconnect": Lazy(".networks.connect:disconnect", "Disconnect a container on this node from a network."),
     "inspect": Lazy(
-        f"{_COMMANDS}.networks.inspect:inspect",
+        ".networks.inspect:inspect",
         "Display detailed information on one or more networks, with this node's containers on them.",
     ),
 }

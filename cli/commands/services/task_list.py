@@ -2,8 +2,7 @@
 
 from pyswarm.cli.commands.shared import echo_list
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.filters import filter_tasks
-from pyswarm.cli.view.services.tasks import TASK_COLUMNS, task_rows
+from pyswarm.cli.view.services.tasks import TASK_COLUMNS, filter_tasks, task_rows
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 

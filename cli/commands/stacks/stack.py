@@ -29,23 +29,22 @@ from pyswarm.proto.errors import NotFound, SwarmError
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
-_COMMANDS = "pyswarm.cli.commands"
 _DEPLOY = Lazy(
-    f"{_COMMANDS}.stacks.deploy:deploy",
+    ".stacks.deploy:deploy",
     "Deploy or update a stack from Compose files or Kubernetes manifests, and wait for it to converge.",
 )
 _LAZY = {
     "config": Lazy(
-        f"{_COMMANDS}.stacks.deploy:config",
+        ".stacks.deploy:config",
         "Output the final Compose file: merged, interpolated, or translated.",
     ),
     "deploy": _DEPLOY,
     "plan": Lazy(
-        f"{_COMMANDS}.stacks.plan:plan",
+        ".stacks.plan:plan",
         "Show what a deploy would create, update and stop, and where tasks would be placed, without changing anything.",
     ),
     "rollback": Lazy(
-        f"{_COMMANDS}.stacks.plan:rollback",
+        ".stacks.plan:rollback",
         "Revert a stack to its state before the last deploy, and wait for it to converge.",
     ),
     "up": _DEPLOY,

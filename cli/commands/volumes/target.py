@@ -23,12 +23,14 @@ from pyswarm.cli.view.volumes.backup_targets import TARGET_COLUMNS, target_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition
 
-_CONTENTS = "pyswarm.cli.commands.volumes.target_contents"
 _LAZY = {
     "browse": Lazy(
-        f"{_CONTENTS}:browse", "List the volumes in a backup target, a volume's backups, or the files in one."
+        ".volumes.target_contents:browse",
+        "List the volumes in a backup target, a volume's backups, or the files in one.",
     ),
-    "restore": Lazy(f"{_CONTENTS}:restore", "Restore any volume in a backup target, also one that was removed."),
+    "restore": Lazy(
+        ".volumes.target_contents:restore", "Restore any volume in a backup target, also one that was removed."
+    ),
 }
 
 

@@ -36,26 +36,25 @@ from pyswarm.common.node.kept_volumes import read_kept_volumes
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import NotFound, SwarmError
 
-_COMMANDS = "pyswarm.cli.commands.volumes"
 _LAZY = {
-    "create": Lazy(f"{_COMMANDS}.create:create", "Create a volume."),
-    "snapshot": Lazy(f"{_COMMANDS}.cluster:snapshot", "Take a snapshot of a cluster volume."),
+    "create": Lazy(".volumes.create:create", "Create a volume."),
+    "snapshot": Lazy(".volumes.cluster:snapshot", "Take a snapshot of a cluster volume."),
     "failover": Lazy(
-        f"{_COMMANDS}.cluster:failover", "Continue a cluster volume from its standby after its node has failed."
+        ".volumes.cluster:failover", "Continue a cluster volume from its standby after its node has failed."
     ),
-    "backup": Lazy(f"{_COMMANDS}.backup:backup", "Back up a volume on any node."),
-    "verify": Lazy(f"{_COMMANDS}.backup:verify", "Check a volume's backups and standby."),
-    "update": Lazy(f"{_COMMANDS}.backup:update", "Update a volume's scheduled backups, or a cluster volume's options."),
-    "forget": Lazy(f"{_COMMANDS}.backup:forget", "Remove the managers' record of a volume's backups."),
-    "history": Lazy(f"{_COMMANDS}.history:history", "List a volume's snapshots, backups and retained copies."),
-    "discard": Lazy(f"{_COMMANDS}.history:discard", "Delete a snapshot or a retained copy."),
-    "restore": Lazy(f"{_COMMANDS}.restore:restore", "Restore a volume from a backup, a snapshot or a retained copy."),
-    "restore-file": Lazy(f"{_COMMANDS}.target_contents:restore_file", "Copy one file from a backup to this machine."),
-    "protect": Lazy(f"{_COMMANDS}.target_contents:protect", "Protect a backup from expiry."),
-    "unprotect": Lazy(f"{_COMMANDS}.target_contents:unprotect", "Let a protected backup expire again."),
-    "move": Lazy(f"{_COMMANDS}.move:move", "Move a volume and its tasks to another node."),
-    "cancel": Lazy(f"{_COMMANDS}.move:cancel", "Cancel the operation in progress on a volume."),
-    "target": Lazy(f"{_COMMANDS}.target:target", "Manage backup targets."),
+    "backup": Lazy(".volumes.backup:backup", "Back up a volume on any node."),
+    "verify": Lazy(".volumes.backup:verify", "Check a volume's backups and standby."),
+    "update": Lazy(".volumes.backup:update", "Update a volume's scheduled backups, or a cluster volume's options."),
+    "forget": Lazy(".volumes.backup:forget", "Remove the managers' record of a volume's backups."),
+    "history": Lazy(".volumes.history:history", "List a volume's snapshots, backups and retained copies."),
+    "discard": Lazy(".volumes.history:discard", "Delete a snapshot or a retained copy."),
+    "restore": Lazy(".volumes.restore:restore", "Restore a volume from a backup, a snapshot or a retained copy."),
+    "restore-file": Lazy(".volumes.target_contents:restore_file", "Copy one file from a backup to this machine."),
+    "protect": Lazy(".volumes.target_contents:protect", "Protect a backup from expiry."),
+    "unprotect": Lazy(".volumes.target_contents:unprotect", "Let a protected backup expire again."),
+    "move": Lazy(".volumes.move:move", "Move a volume and its tasks to another node."),
+    "cancel": Lazy(".volumes.move:cancel", "Cancel the operation in progress on a volume."),
+    "target": Lazy(".volumes.target:target", "Manage backup targets."),
 }
 
 _cluster_option = click.option(

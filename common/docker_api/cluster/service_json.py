@@ -8,6 +8,7 @@ from pyswarm.common.docker_api.cluster.network_json import with_prefix
 from pyswarm.common.docker_api.cluster.template_json import template_json
 from pyswarm.common.docker_api.field_tables import FieldTable, to_json
 from pyswarm.common.docker_api.times import nanoseconds, rfc3339_micros
+from pyswarm.common.values.route_options import format_options
 from pyswarm.proto.model.objects import JobStatus, Network, Service
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import MoveConfig, PortConfig, ServiceMode, ServiceSpec, UpdateConfig
@@ -163,8 +164,6 @@ def _update(config: UpdateConfig) -> Json:
 
 
 def _route(route: Route) -> Json:
-    from pyswarm.common.values.route_options import format_options  # most clusters have no route
-
     return without_empty(
         {
             "Host": route.host,

@@ -11,6 +11,9 @@ from msgspec.structs import asdict
 
 from pyswarm.common.docker_api.cluster.meta_json import Json, resources_json, without_empty
 from pyswarm.common.docker_api.field_tables import HEALTHCHECK, ULIMIT, FieldTable, to_json
+from pyswarm.common.docker_api.cluster.meta_json import Json, without_empty
+from pyswarm.common.docker_api.times import nanoseconds
+from pyswarm.common.specs.cluster_volumes import is_existing_cluster_mount
 from pyswarm.proto.model.confinement import UNCONFINED, Confinement, Tuning
 from pyswarm.proto.model.resources import ResourceRequirements
 from pyswarm.proto.model.spec import (
@@ -194,8 +197,6 @@ def _record_json(value: Any) -> Any:
 
 
 def _mount(mount: Mount) -> Json:
-    from pyswarm.common.specs.cluster_volumes import is_existing_cluster_mount  # most services have no mount
-
     is_cluster, is_image = is_existing_cluster_mount(mount), mount.type is MountType.IMAGE
     volume = VolumeSpec() if is_cluster or mount.volume is None else mount.volume
     driver = without_empty({"Name": volume.driver, "Options": dict(volume.options)})

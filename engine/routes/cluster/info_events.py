@@ -4,11 +4,18 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any, Final
 
+from pyswarm.common.clients.ca_status import external_ca_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.events import cluster_event_json
 from pyswarm.common.printable import escape_message
+from pyswarm.engine.docker_json.certificate import swarm_tls_info
+from pyswarm.engine.docker_json.swarm_json import cluster_json, cluster_warnings
 from pyswarm.engine.node import Node
+from pyswarm.engine.routes.cluster.managers import manager
+from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import Locked, NotAManager, SwarmError, Unavailable
+from pyswarm.proto.model.objects import Cluster
+from pyswarm.proto.v1 import control_pb2 as pb
 
 Json = dict[str, Any]
 
@@ -51,14 +58,6 @@ async def swarm_info(node: Node) -> tuple[Json, list[str]]:
 
 
 async def _add_cluster(node: Node, swarm: Json) -> list[str]:
-    # Imported late: a node outside a cluster does not need the cluster's model.
-    from pyswarm.engine.docker_json.certificate import swarm_tls_info
-    from pyswarm.engine.docker_json.swarm_json import cluster_json, cluster_warnings
-    from pyswarm.engine.routes.cluster.managers import manager
-    from pyswarm.proto.codec.messages import from_message
-    from pyswarm.proto.model.objects import Cluster
-    from pyswarm.proto.v1 import control_pb2 as pb
-
     async with manager(node) as control:
         info = await control.GetInfo(pb.GetInfoRequest(), timeout=_INFO_SECONDS)
         swarm |= {"Nodes": info.nodes, "Managers": info.managers}
@@ -67,8 +66,6 @@ async def _add_cluster(node: Node, swarm: Json) -> list[str]:
     swarm["Cluster"] = cluster_json(cluster, swarm_tls_info(cluster.root_ca))
     warnings = cluster_warnings(cluster.spec)
     if cluster.root_ca.external_cas:
-        from pyswarm.common.clients.ca_status import external_ca_warnings
-
         warnings += [f"WARNING: {text}" for text in await external_ca_warnings(node.channel(node.paths.manager_socket))]
     return warnings
 
@@ -83,7 +80,7 @@ async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerat
     while True:
         call = None
         try:
-            call = _subscribe(node, since, until)
+            call = node.control.Events(pb.EventsRequest(since=since, until=until, kinds=_KINDS))
             async for event in call:
                 # Container connect and disconnect events come from the container's node.
                 if event.action not in ("", "connect", "disconnect"):
@@ -111,10 +108,3 @@ def _with_docker_attributes(event: Json) -> Json:
             and (not key.startswith("updatestate.") or event["Actor"]["Attributes"]["updatestate.new"])
         }
     return event
-
-
-def _subscribe(node: Node, since: float, until: float) -> Any:
-    control = node.control
-    from pyswarm.proto.v1 import control_pb2 as pb
-
-    return control.Events(pb.EventsRequest(since=since, until=until, kinds=_KINDS))

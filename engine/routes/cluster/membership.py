@@ -3,10 +3,12 @@
 import asyncio
 from typing import Any, Final
 
+from pyswarm.common.clients.pool_volumes import active_pool_volumes, check_may_leave
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.node.addresses import machine_addresses, with_port
 from pyswarm.common.node.data_path_options import data_path_address, network_settings
+from pyswarm.common.pki.ca_options import encode_ca
 from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.engine.docker_json.swarm_json import read_cluster, subnet_size_of
 from pyswarm.engine.http.errors import HttpError
@@ -87,8 +89,6 @@ async def leave(request: Request) -> Response:
             "all state of the swarm is gone.",
         )
     if not force:
-        from pyswarm.common.clients.pool_volumes import active_pool_volumes, check_may_leave
-
         check_may_leave(await active_pool_volumes(node.paths))
     await node.call_supervisor("leave", timeout_seconds=_TIMEOUT_SECONDS, force=force)
     return empty(200)
@@ -117,11 +117,9 @@ def _require_no_swarm(node: Node) -> None:
 def _ca_options(config: RecordingObject) -> dict[str, Any]:
     """Blocking: this reads files, and validating an RSA key takes up to a second."""
     # Imported late: the other routes do not need cryptography.
-    from pyswarm.common.pki.ca_options import encode_ca
-    from pyswarm.common.pki.pem_files import read_regular_file
     from pyswarm.engine.docker_json.ca_config import read_new_ca
 
-    root = read_new_ca(config, read_regular_file, now=SYSTEM_CLOCK.now())
+    root = read_new_ca(config, now=SYSTEM_CLOCK.now())
     return {} if root is None else encode_ca(root)
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from pyswarm.common.clients.root_rotation import ROTATE_TIMEOUT_SECONDS, rotate_request
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.engine.docker_json.ca_update import CAUpdate, read_ca_update
@@ -16,6 +17,7 @@ from pyswarm.proto.model.objects import Cluster, ExternalCA, RootCA
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
+from pyswarm.proto.v1.root_rotation_pb2_grpc import RootRotationsStub
 
 routes = Routes()
 
@@ -64,10 +66,6 @@ async def unlock_key(request: Request) -> Response:
 
 async def _update_ca(request: Request, update: CAUpdate, spec: ClusterSpec, version: int) -> None:
     """Change the CA and the other settings in one write, so that a refused CA changes nothing."""
-    # Imported lazily: most servers never need them.
-    from pyswarm.common.clients.root_rotation import ROTATE_TIMEOUT_SECONDS, rotate_request
-    from pyswarm.proto.v1.root_rotation_pb2_grpc import RootRotationsStub
-
     rpc_request = rotate_request(
         certificate_pem=update.certificate_pem,
         key_pem=update.key_pem,
@@ -81,7 +79,6 @@ async def _update_ca(request: Request, update: CAUpdate, spec: ClusterSpec, vers
 
 def _read_servers(config: RecordingObject, root_ca: RootCA) -> tuple[ExternalCA, ...]:
     # Imported lazily: cryptography would double the memory of a server that only changes other settings.
-    from pyswarm.common.pki.pem_files import read_regular_file
     from pyswarm.engine.docker_json.ca_config import read_external_cas
 
-    return read_external_cas(config, read_regular_file, root_ca.external_cas)
+    return read_external_cas(config, stored=root_ca.external_cas)

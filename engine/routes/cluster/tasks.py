@@ -6,7 +6,8 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.common.docker_api.cluster.list_filters import TASK_FILTERS, check_filter_values, stack_in, task_matches
+from pyswarm.common.docker_api.cluster.list_filters import TASK_FILTERS, check_filter_values, stack_in
+from pyswarm.common.docker_api.cluster.task_filters import task_matches
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.engine.docker_json.responses import TaskResponses
 from pyswarm.engine.http.request import Request

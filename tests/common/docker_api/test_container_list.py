@@ -9,8 +9,9 @@ from lib.complexity.growth import GROWTH_MAX, growth
 from pyswarm.common.docker_api import container_list, image_list
 from pyswarm.common.docker_api.container_json import inspect_json
 from pyswarm.common.docker_api.container_state import ContainerView, join_records
-from pyswarm.common.docker_api.filters import Filters, parse_filters
+from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import select_images
+from pyswarm.common.docker_api.query_filters import parse_filters
 from pyswarm.engine.docker_json.container_rows import RowCache
 from pyswarm.engine.docker_json.image_json import summary_json
 from pyswarm.engine.docker_json.image_removal import check_removal

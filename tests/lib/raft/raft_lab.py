@@ -11,7 +11,7 @@ from lib.ports import free_port
 from lib.raft.faulty_disk import FaultyDisk
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.common.rpc.tls import raft_ssl_contexts
+from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings

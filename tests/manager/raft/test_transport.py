@@ -18,7 +18,7 @@ from lib.raft.raft_lab import LabMember, RaftLab, raft_lab
 from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.backoff import Backoff
-from pyswarm.common.rpc.tls import raft_ssl_contexts
+from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft import transport
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (

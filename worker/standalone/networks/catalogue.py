@@ -15,11 +15,12 @@ from msgspec.structs import replace
 
 from pyswarm.common.atomic_file import Sync, open_atomic, sync_directory
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.shown_ids import built_in_id
 from pyswarm.common.log import get_logger
 from pyswarm.common.node_config.docker_checks import AddressPool
 from pyswarm.common.stored_paths import list_matching
 from pyswarm.common.validation.network import validate_network
-from pyswarm.common.values.standalone_ids import STANDALONE_ID_CHARACTERS, built_in_id
+from pyswarm.common.values.standalone_ids import STANDALONE_ID_CHARACTERS
 from pyswarm.common.values.subnets import AnySubnet, parse_subnet
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
 from pyswarm.proto.model.networks import BRIDGE, HOST, NONE, NetworkSpec, Subnet

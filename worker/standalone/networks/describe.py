@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
+from pyswarm.common.docker_api.shown_ids import built_in_id
 from pyswarm.common.values.network_address import derive_ipv6
-from pyswarm.common.values.standalone_ids import built_in_id
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, NONE
 from pyswarm.proto.model.objects import Network

@@ -12,7 +12,7 @@ from lib.examples import examples
 from lib.raft.raft_lab import RaftLab, raft_lab
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.common.rpc.tls import raft_ssl_contexts
+from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     BUFFER_BYTES,

@@ -11,7 +11,8 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from lib.volume_world import LOCAL, exclusive
 from msgspec.structs import replace
 
-from pyswarm.common.rules.reference_resolution import container_candidate, resolve
+from pyswarm.common.rules.container_references import container_candidate
+from pyswarm.common.rules.reference_resolution import resolve
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.confinement import Confinement
 from pyswarm.proto.model.resources import ResourceRequirements, Resources

@@ -1,0 +1,18 @@
+"""The names by which a user can refer to a container (pure). `reference_resolution.py` has the rule."""
+
+from pyswarm.common.rules.reference_resolution import Candidate, named_candidate
+from pyswarm.common.values.container_name import container_name
+from pyswarm.proto.v1 import runtime_pb2
+
+
+def container_candidate(container: runtime_pb2.Container, *, hostname: str = "") -> Candidate:
+    """Build a container's candidate. `hostname` is its node's hostname."""
+    labels = container.config.labels
+    candidate = named_candidate(
+        container.id,
+        container_name(container.id, container.config),
+        service_id=labels.get("pyswarm.service", ""),
+        nodes=(labels.get("pyswarm.node", ""), hostname),
+    )
+    is_running = container.state in (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
+    return candidate._replace(rank=(is_running, container.created_at))
