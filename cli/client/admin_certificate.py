@@ -5,15 +5,23 @@ because only these commands need to import cryptography.
 """
 
 from collections.abc import Sequence
+from typing import Any
 
 from pyswarm.cli.client.local_manager import check_local_manager
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
+from pyswarm.common.node.addresses import with_port
 from pyswarm.common.pki.csr import make_csr
-from pyswarm.common.rpc.client import open_unix_channel
-from pyswarm.common.rpc.tls import Certificates, Source
+from pyswarm.common.rpc.client import open_channel, open_unix_channel
+from pyswarm.common.rpc.tls import Certificates, Source, channel_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
+
+
+async def open_host_channel(settings: Settings) -> Any:
+    """Open a channel to the manager that `--host` names."""
+    credentials = channel_credentials(await administrator_certificates(settings))
+    return open_channel(with_port(settings.host), credentials)
 
 
 async def administrator_certificates(settings: Settings) -> Source:

@@ -90,8 +90,7 @@ class ContainersClient:
 
     async def inspect(self, name: str) -> dict[str, Any]:
         """Return the runtime's data about a container, with Docker's field names."""
-        from pyswarm.cli.view.containers.container_json import container_json
-        from pyswarm.common.docker_api.container_json import inspect_json
+        from pyswarm.cli.view.containers.container_json import container_json, standalone_json
 
         message = await self.get(name)
         stored = _container(message)
@@ -101,7 +100,7 @@ class ContainersClient:
             image = (await self._runtime.image_config(message.image_id)).get("config") or {}
         if stored.is_standalone:
             async with connect_standalone(self._settings) as standalone:
-                return inspect_json(ContainerView(message, await standalone.get(message.id)), image)
+                return standalone_json(message, await standalone.get(message.id), image)
         return container_json(message, name=stored.name, state=stored.state, volumes=volumes, image=image)
 
     async def stop(self, name: str, grace_seconds: int | None, signal: str) -> None:
@@ -181,21 +180,14 @@ class ContainersClient:
         request = pb.ReadLogsRequest(
             id=await self.find(name), follow=follow, tail=tail, since=since, until=until, in_pieces=True
         )
-        async for record in self._follow_logs(request) if follow else self._stub.ReadLogs(request):
+        if follow:
+            from pyswarm.cli.client.container_logs import follow_container_log
+
+            records = follow_container_log(self._stub, request)
+        else:
+            records = aiter(self._stub.ReadLogs(request))
+        async for record in records:
             yield record
-
-    async def _follow_logs(self, request: pb.ReadLogsRequest) -> AsyncIterator[pb.LogRecord]:
-        """Follow the log across restarts of the runtime, during which the container keeps writing."""
-        from pyswarm.common.rpc.log_following import follow_logs
-        from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
-
-        async def read_logs(options: LogOptions) -> AsyncIterator[LogMessage]:
-            request.tail, request.since = options.tail, options.since
-            async for record in self._stub.ReadLogs(request):
-                yield LogMessage(**{field.name: value for field, value in record.ListFields()})
-
-        async for message in follow_logs(read_logs, LogOptions(follow=True, tail=request.tail, since=request.since)):
-            yield pb.LogRecord(**{field.name: value for field, value in message.ListFields()})
 
     async def events(self, *, since: float, until: float) -> AsyncIterator[pb.ContainerEvent]:
         """Yield the runtime's buffered events from `since` on, then live events (0: no bound)."""

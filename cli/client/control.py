@@ -20,8 +20,10 @@ from pyswarm.cli.records import ServiceRow, StackChange, StackDeploy, StackResul
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
+from pyswarm.common.specs.newer_fields import removes_newer_fields, removes_route_options
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
 from pyswarm.proto.model.health import ServiceHealth
@@ -34,7 +36,6 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import registry_pb2, types_pb2
 
 if TYPE_CHECKING:
-    from pyswarm.common.backup.metadata import BackupMetadata
     from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, raft_pb2, raft_pb2_grpc
 
 T = TypeVar("T")
@@ -162,8 +163,6 @@ class ControlClient:
         self, service: Service, spec: ServiceSpec, *, rollback: bool = False, logins: Mapping[str, Login] | None = None
     ) -> Service:
         """Write `spec`, unless the service changed since `service` was read (OutOfSequence)."""
-        from pyswarm.common.specs.newer_fields import removes_newer_fields, removes_route_options
-
         request = pb.UpdateServiceRequest(
             id=service.id,
             version=service.version,
@@ -333,10 +332,8 @@ class ControlClient:
 
     # -- streams: these last as long as the caller reads them
 
-    async def backup(self) -> AsyncIterator["BackupMetadata | bytes"]:
+    async def backup(self) -> AsyncIterator[BackupMetadata | bytes]:
         """Yield the backup's metadata, then its chunks."""
-        from pyswarm.common.backup.metadata import BackupMetadata
-
         async for message in self._stub.Backup(pb.BackupRequest()):
             if message.HasField("facts"):
                 facts = message.facts
@@ -446,13 +443,9 @@ async def connect(settings: Settings) -> AsyncIterator[ControlClient]:
     channel: AbstractAsyncContextManager[Any]
     if settings.host:
         await ensure_event_loop()
-        from pyswarm.cli.client.admin_certificate import administrator_certificates
-        from pyswarm.common.node.addresses import with_port
-        from pyswarm.common.rpc.client import open_channel
-        from pyswarm.common.rpc.tls import channel_credentials
+        from pyswarm.cli.client.admin_certificate import open_host_channel
 
-        certificates = await administrator_certificates(settings)
-        channel = open_channel(with_port(settings.host), channel_credentials(certificates))
+        channel = await open_host_channel(settings)
     elif settings.context is not None:
         await ensure_event_loop()
         from pyswarm.cli.contexts.channel import open_context_channel

@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.interpreter import check_interpreter
+from pyswarm.common.retry import poll
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 
 START_TIMEOUT_SECONDS = 60.0
@@ -33,6 +35,20 @@ async def ensure_running(settings: Settings) -> None:
     check_interpreter()
     process = _start_in_background(settings)
     await _wait_until_responding(settings, process, log=str(settings.paths.logs / "pyswarmd.log"))
+
+
+async def start_and_wait(settings: Settings, is_ready: Callable[[], bool]) -> None:
+    """Start pyswarmd if needed, and wait until its daemons are ready. Raises Unavailable."""
+    await ensure_running(settings)
+    try:
+        async with asyncio.timeout(START_TIMEOUT_SECONDS):
+            # Poll: asyncio cannot wait for a socket file to appear without a file watch.
+            await poll(is_ready, interval_seconds=0.05)
+    except TimeoutError as error:
+        raise Unavailable(
+            "this node's worker or its runtime is not running",
+            remedy="Run `pyswarm info` for the cause. After an upgrade, restart pyswarmd.",
+        ) from error
 
 
 def _has_unit() -> bool:

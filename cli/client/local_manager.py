@@ -1,12 +1,12 @@
 """Check that a manager runs on this node, and explain why if none does."""
 
+from msgspec import json
+
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
 from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.platforms import IS_LINUX, system_name
-from pyswarm.proto.errors import FailedPrecondition, Locked, NotAManager, Unavailable
-
-STATUS_TIMEOUT_SECONDS = 10.0
+from pyswarm.proto.errors import FailedPrecondition, NotAManager
 
 
 async def check_local_manager(settings: Settings) -> None:
@@ -21,17 +21,9 @@ async def check_local_manager(settings: Settings) -> None:
     role = _stored_role(settings)
     if role == "manager":
         await ensure_event_loop()
-        from pyswarm.cli.client.supervisor import ask
-        from pyswarm.common.node.full_disk import full_disk
+        from pyswarm.cli.client.supervisor import why_manager_is_down
 
-        if (await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)).get("locked"):
-            raise Locked("this node's manager is locked: it needs to be unlocked before it can be used")
-        if (full := full_disk(settings.paths)) is not None:
-            raise Unavailable(f"this node's manager is not running: {full.message}", remedy=full.remedy)
-        raise Unavailable(
-            "this node's manager is not running",
-            remedy=f"See `pyswarm info` and {settings.paths.logs / 'pyswarm-manager.log'}.",
-        )
+        raise await why_manager_is_down(settings)
     if role == "worker":
         raise NotAManager(
             "This node is a worker: worker nodes cannot be used to view or change the cluster.",
@@ -47,10 +39,8 @@ async def check_local_manager(settings: Settings) -> None:
 
 def _stored_role(settings: Settings) -> str:
     """Return this node's role, or "" if it is not in a cluster. Raises FailedPrecondition."""
-    import json
-
     try:
-        return str(json.loads(settings.paths.node_file.read_bytes())["role"])
+        return str(json.decode(settings.paths.node_file.read_bytes())["role"])
     except FileNotFoundError:
         return ""
     except (ValueError, LookupError, TypeError) as error:

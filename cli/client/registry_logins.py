@@ -5,14 +5,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 from pyswarm.cli.settings import Settings
+from pyswarm.common.node.login_lookup import find_login, load_logins
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.logins import ANONYMOUS, Login
 
 
 async def find_callers_login(settings: Settings, registry: str, *, warn: Callable[[str], None]) -> Login:
     """Return this node's login, or else the one from the user's `docker login`. A broken one only causes a warning."""
-    from pyswarm.common.node.login_lookup import find_login, load_logins
-
     docker_directory = Path(os.environ.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker"))
     # A context may point to a different cluster, which must not receive this node's logins.
     node_files = [settings.paths.registry_logins] if settings.context is None else []

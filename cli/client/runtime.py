@@ -1,12 +1,14 @@
 """Client for this node's images and volumes, over the runtime's unix socket.
 
-The object model and its codec are imported where they are used: `ps` and `images` do not need them.
+It does not import the object model, which `ps` and `images` do not need.
 """
 
 import json
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
+
+from msgspec.structs import asdict
 
 from pyswarm.cli.client.local_only import require_local_node, require_own_runtime
 from pyswarm.cli.client.local_socket import is_served
@@ -83,9 +85,7 @@ class RuntimeClient:
 
     async def digest_of(self, reference: str, *, timeout_seconds: float, login: Login = ANONYMOUS) -> str:
         """Resolve a reference to its current digest in the registry. An empty login uses the node's own."""
-        from pyswarm.proto.codec.messages import to_message
-
-        request = pb.ResolveImageRequest(reference=reference, login=to_message(login, pb.RegistryLogin))
+        request = pb.ResolveImageRequest(reference=reference, login=pb.RegistryLogin(**asdict(login)))
         response = await self._stub.ResolveImage(request, timeout=timeout_seconds)
         return response.digest
 

@@ -8,8 +8,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
+from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.settings import Settings
+from pyswarm.common.docker_api.info import container_counts, security_options
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
 
 if TYPE_CHECKING:
     from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeAsyncStub
@@ -19,9 +23,6 @@ TIMEOUT_SECONDS = 3.0
 
 async def runtime_summary(settings: Settings) -> dict[str, Any]:
     """Return the runtime's version, security options and numbers of containers and images, as in `docker info`."""
-    from pyswarm.common.docker_api.info import container_counts, security_options
-    from pyswarm.proto.v1 import runtime_pb2 as pb
-
     try:
         async with _runtime(settings) as runtime:
             version = await runtime.GetVersion(pb.GetVersionRequest())
@@ -38,8 +39,6 @@ async def runtime_summary(settings: Settings) -> dict[str, Any]:
 
 
 async def runtime_version(settings: Settings) -> str:
-    from pyswarm.proto.v1 import runtime_pb2 as pb
-
     try:
         async with _runtime(settings) as runtime:
             return (await runtime.GetVersion(pb.GetVersionRequest())).version
@@ -49,9 +48,5 @@ async def runtime_version(settings: Settings) -> str:
 
 @asynccontextmanager
 async def _runtime(settings: Settings) -> AsyncIterator["RuntimeAsyncStub"]:
-    # Imported late, like the other clients: `pyswarm --help` loads every command, and must not load gRPC.
-    from pyswarm.cli.client.runtime import runtime_channel
-    from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
-
     async with asyncio.timeout(TIMEOUT_SECONDS), runtime_channel(settings) as channel:
         yield RuntimeStub(channel)

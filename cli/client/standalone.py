@@ -1,11 +1,11 @@
 """Client for standalone containers, over the unix socket of the worker that manages them.
 
-The object model and its codec are imported where they are used: `ps` does not need them.
+It does not import the object model, which `ps` does not need.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS
 from pyswarm.cli.client.worker import worker_channel
@@ -17,10 +17,14 @@ from pyswarm.proto.v1 import local_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
     from pyswarm.proto.model.confinement import Tuning
     from pyswarm.proto.model.resources import Resources
     from pyswarm.proto.model.standalone import StandaloneRestartPolicy, StandaloneSpec
     from pyswarm.proto.v1 import local_pb2_grpc
+
+M = TypeVar("M", bound="Message")
 
 
 class StandaloneClient:
@@ -30,11 +34,7 @@ class StandaloneClient:
         self._stub: local_pb2_grpc.LocalAsyncStub = service_stub(channel, pb, "Local")
 
     async def create(self, spec: "StandaloneSpec") -> pb.CreateOwnContainerResponse:
-        from pyswarm.proto.codec.messages import to_message
-
-        return await self._stub.CreateOwnContainer(
-            pb.CreateOwnContainerRequest(spec=to_message(spec, pb.StandaloneSpec))
-        )
+        return await self._stub.CreateOwnContainer(pb.CreateOwnContainerRequest(spec=_encode(spec, pb.StandaloneSpec)))
 
     async def start(self, container: str) -> None:
         await self._stub.StartOwnContainer(pb.ContainerSelector(container=container))
@@ -58,14 +58,12 @@ class StandaloneClient:
     async def update(
         self, container: str, limits: "Resources", tuning: "Tuning", restart: "StandaloneRestartPolicy"
     ) -> None:
-        from pyswarm.proto.codec.messages import to_message
-
         request = pb.UpdateOwnContainerRequest(
             container=container,
-            limits=to_message(limits, types_pb2.Resources),
+            limits=_encode(limits, types_pb2.Resources),
             without_swap=not limits.swap_bytes,
-            tuning=to_message(tuning, types_pb2.Tuning),
-            restart=to_message(restart, pb.StandaloneRestartPolicy),
+            tuning=_encode(tuning, types_pb2.Tuning),
+            restart=_encode(restart, pb.StandaloneRestartPolicy),
         )
         await self._stub.UpdateOwnContainer(request, timeout=CALL_TIMEOUT_SECONDS)
 
@@ -95,6 +93,12 @@ class StandaloneClient:
             raise Unavailable("the worker closed the call without a response", remedy="Try again.")
 
         return wait_for_exit_code
+
+
+def _encode(record: Any, message_type: type[M]) -> M:
+    from pyswarm.proto.codec.messages import to_message
+
+    return to_message(record, message_type)
 
 
 @asynccontextmanager

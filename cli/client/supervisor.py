@@ -9,7 +9,10 @@ from pyswarm.cli.client.local_socket import for_root_only
 from pyswarm.cli.settings import Settings
 from pyswarm.common.daemon.supervisor_client import REPLY_BYTES_MAX as REPLY_BYTES_MAX
 from pyswarm.common.daemon.supervisor_client import call_supervisor, supervisor_not_running
-from pyswarm.proto.errors import Unavailable
+from pyswarm.common.node.full_disk import full_disk
+from pyswarm.proto.errors import Locked, SwarmError, Unavailable
+
+STATUS_TIMEOUT_SECONDS = 10.0
 
 
 def not_running(settings: Settings) -> Unavailable:
@@ -41,3 +44,15 @@ async def ask(
         raise
     except PermissionError as error:
         raise for_root_only(settings.paths.supervisor_socket) from error
+
+
+async def why_manager_is_down(settings: Settings) -> SwarmError:
+    """Return the error for a manager node whose manager has no socket."""
+    if (await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)).get("locked"):
+        return Locked("this node's manager is locked: it needs to be unlocked before it can be used")
+    if (full := full_disk(settings.paths)) is not None:
+        return Unavailable(f"this node's manager is not running: {full.message}", remedy=full.remedy)
+    return Unavailable(
+        "this node's manager is not running",
+        remedy=f"See `pyswarm info` and {settings.paths.logs / 'pyswarm-manager.log'}.",
+    )

@@ -8,9 +8,14 @@ import stat
 import sys
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager
 
 from pyswarm.proto.errors import FailedPrecondition
+
+if sys.platform != "win32":
+    import termios
+    import tty
 
 _READ_BYTES = 64 * 1024
 _SIGNALS_MAX = 64
@@ -29,9 +34,6 @@ def require_raw_mode() -> None:
 def raw_terminal() -> Iterator[None]:
     """Put the terminal in raw mode, and restore its settings afterwards."""
     require_raw_mode()
-    import termios
-    import tty
-
     saved_attributes = termios.tcgetattr(sys.stdin)
     # TCSANOW: the default, TCSAFLUSH, would discard type-ahead.
     tty.setraw(sys.stdin, termios.TCSANOW)
@@ -117,8 +119,6 @@ async def _read_when_ready(descriptor: int) -> bytes:
 
 async def _read_in_thread(descriptor: int) -> bytes:
     """Windows cannot poll a pipe or a console. An executor is not used, because it would block the command's exit."""
-    from concurrent.futures import Future
-
     result: Future[bytes] = Future()
     result.set_running_or_notify_cancel()
 

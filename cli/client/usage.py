@@ -30,23 +30,13 @@ async def watch_usage(
     `on_failure` is called before each retry. Raises Unavailable when no leader has answered for a minute.
     """
     # Imported here: a single call works without asyncio, which is slow to import.
-    import asyncio
+    from pyswarm.common.rpc.reconnect import poll_reconnecting
 
-    from pyswarm.common.rpc.reconnect import ReconnectPolicy
+    def interval_seconds(response: pb.GetUsageResponse) -> float:
+        return max(response.period_seconds / _POLLS_PER_PERIOD, _MIN_POLL_SECONDS)
 
-    response, retry = await get_usage(channel, request), ReconnectPolicy()
-    while True:
+    async for response in poll_reconnecting(lambda: get_usage(channel, request), interval_seconds, on_failure):
         yield response
-        retry.reset()
-        await asyncio.sleep(max(response.period_seconds / _POLLS_PER_PERIOD, _MIN_POLL_SECONDS))
-        while True:
-            try:
-                response = await get_usage(channel, request)
-                break
-            except Unavailable as error:
-                if on_failure is not None:
-                    on_failure(error)
-                await retry.wait_or_raise(error)
 
 
 async def get_usage_history(

@@ -6,16 +6,18 @@ it is needed.
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.table import Row
 from pyswarm.cli.view.volumes.local_volumes import volume_json, volume_rows
-from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.errors import NotFound
+
+if TYPE_CHECKING:
+    from pyswarm.cli.client.cluster_volume_lookup import ClusterVolumeLookup
 
 
 async def list_volume_rows(settings: Settings, filters: Filters) -> tuple[list[Row], list[str]]:
@@ -24,19 +26,10 @@ async def list_volume_rows(settings: Settings, filters: Filters) -> tuple[list[R
     if not settings.is_remote:
         async with connect_runtime(settings) as runtime:
             rows = volume_rows(await runtime.volumes(filters))
-        if not is_served(settings.paths.manager_socket):
-            return rows, []
-    from pyswarm.cli.client.volumes import connect_volumes
-    from pyswarm.cli.view.volumes.cluster_volumes import short_row
-
-    async with connect_volumes(settings) as client:
-        if settings.is_remote:
-            volumes = [info for report in await client.reports() if (info := report.cluster_info)]
-            warnings = ["only cluster volumes are listed remotely; --nodes adds the nodes' own"]
-        else:
-            volumes, warnings = await client.cluster.list_or_warn()
-    rows += [short_row(info) for info in volumes if info.matches(filters)]
-    return sorted(rows, key=lambda row: row["Name"]), warnings
+    if (cluster := _cluster_lookup(settings)) is None:
+        return rows, []
+    cluster_rows, warnings = await cluster.rows(filters)
+    return sorted((*rows, *cluster_rows), key=lambda row: row["Name"]), warnings
 
 
 class VolumeLookup:
@@ -53,13 +46,9 @@ class VolumeLookup:
                 self._local = {volume.name: volume_json(volume) for volume in await runtime.volumes()}
         if name in self._local:
             return self._local[name]
-        if self._should_query_managers():
-            from pyswarm.cli.client.volumes import connect_volumes
-            from pyswarm.common.docker_api.cluster_volume_json import cluster_volume_json
-
-            async with connect_volumes(self._settings) as client:
-                if info := await client.cluster.find(name):
-                    return cluster_volume_json(info)
+        cluster = _cluster_lookup(self._settings, is_required=self._only_cluster)
+        if cluster and (volume := await cluster.inspect(name)) is not None:
+            return volume
         raise self._not_found(name)
 
     async def remove(self, name: str, *, has_warned: bool) -> str:
@@ -71,20 +60,10 @@ class VolumeLookup:
                 async with connect_runtime(self._settings) as runtime:
                     await runtime.remove_volume(name)
                 return ""
-        if self._should_query_managers():
-            from pyswarm.cli.client.volumes import connect_volumes
-            from pyswarm.cli.view.volumes.removal import removal_notice
-
-            async with connect_volumes(self._settings) as client:
-                if info := await client.cluster.find(name):
-                    if not has_warned and (notice := removal_notice(info, now=SYSTEM_CLOCK.now())):
-                        return notice
-                    await client.cluster.remove(info.volume.name)
-                    return ""
+        cluster = _cluster_lookup(self._settings, is_required=self._only_cluster)
+        if cluster and (notice := await cluster.remove(name, has_warned=has_warned)) is not None:
+            return notice
         raise self._not_found(name)
-
-    def _should_query_managers(self) -> bool:
-        return self._only_cluster or is_served(self._settings.paths.manager_socket)
 
     def _not_found(self, name: str) -> NotFound:
         if self._only_cluster:
@@ -96,3 +75,11 @@ def no_such_cluster_volume(name: str) -> NotFound:
     return NotFound(
         f"no such cluster volume: {name}", remedy="`pyswarm volume ls --nodes` lists all volumes, with driver and node."
     )
+
+
+def _cluster_lookup(settings: Settings, *, is_required: bool = False) -> "ClusterVolumeLookup | None":
+    if not (is_required or settings.is_remote or is_served(settings.paths.manager_socket)):
+        return None
+    from pyswarm.cli.client.cluster_volume_lookup import ClusterVolumeLookup
+
+    return ClusterVolumeLookup(settings)

@@ -10,7 +10,6 @@ from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import accepts_connections, open_local_channel
 from pyswarm.common.deferred_loop import ensure_event_loop
-from pyswarm.proto.errors import Unavailable
 
 
 @asynccontextmanager
@@ -31,21 +30,9 @@ async def have_served(settings: Settings, *sockets: Path) -> None:
         return
     require_own_runtime(settings)
     await ensure_event_loop()
-    import asyncio
+    from pyswarm.cli.client.daemon import start_and_wait
 
-    from pyswarm.cli.client.daemon import START_TIMEOUT_SECONDS, ensure_running
-
-    await ensure_running(settings)
-    try:
-        async with asyncio.timeout(START_TIMEOUT_SECONDS):
-            # Poll: asyncio cannot wait for a socket file to appear without a file watch.
-            while not _accept_connections(sockets):  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
-    except TimeoutError as error:
-        raise Unavailable(
-            "this node's worker or its runtime is not running",
-            remedy="Run `pyswarm info` for the cause. After an upgrade, restart pyswarmd.",
-        ) from error
+    await start_and_wait(settings, lambda: _accept_connections(sockets))
 
 
 def _accept_connections(sockets: Sequence[Path]) -> bool:

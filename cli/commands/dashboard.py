@@ -2,6 +2,7 @@
 
 import click
 
+from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.cli.settings import Settings, pass_settings
 
@@ -28,8 +29,6 @@ dashboard_options = all_of(
 @dashboard_options
 @pass_settings
 def dashboard(settings: Settings, port: int, read_only: bool, no_browser: bool) -> None:
-    from pyswarm.cli.client.run import run
-    from pyswarm.cli.dashboard.backend import Options
-    from pyswarm.cli.dashboard.launch import run_dashboard
+    from pyswarm.cli.dashboard.launch import Options, run_dashboard
 
     run(run_dashboard(settings, Options(port=port, is_read_only=read_only, opens_browser=not no_browser)))

@@ -10,6 +10,7 @@ from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.images.build_cache import cache_records
 from pyswarm.cli.commands.shared import echo_list, echo_objects, format_option
+from pyswarm.cli.commands.volumes.cluster_lists import show_disk_usage_of_nodes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.containers.container_rows import container_rows
 from pyswarm.cli.view.disk_usage import (
@@ -46,8 +47,6 @@ def disk_usage(settings: Settings, verbose: bool, all_nodes: bool, filters: Sequ
                 "--verbose cannot be combined with --nodes",
                 remedy="Run `pyswarm volume ls --nodes` for all volumes, or `pyswarm system df -v` on one node.",
             )
-        from pyswarm.cli.commands.node_storage import show_disk_usage_of_nodes
-
         show_disk_usage_of_nodes(settings, filters, format_=format_)
         return
     if filters:

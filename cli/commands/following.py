@@ -10,6 +10,7 @@ import click
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.run import run
+from pyswarm.cli.commands.deployed_routes import echo_acme_terms, echo_routes
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.progress.convergence import Goal
@@ -52,11 +53,8 @@ async def follow_unless_detached(
     routed: Collection[str] = (),
 ) -> None:
     """Wait for the services to converge unless `detach` is set, then print the routes of the `routed` services."""
-    if routed:
-        from pyswarm.cli.commands.deployed_routes import echo_acme_terms, echo_routes
-
-        if not stack:  # the response to a stack deploy already includes the CA's terms
-            await echo_acme_terms(client, routed)
+    if routed and not stack:  # the response to a stack deploy already includes the CA's terms
+        await echo_acme_terms(client, routed)
     if goals and not detach:
         with continues_in_background():
             echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=quiet), stack=stack))

@@ -1,13 +1,14 @@
 """`pyswarm info`: this node, its daemons, and the cluster as its manager sees it."""
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime_summary import runtime_summary
-from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.client.supervisor import STATUS_TIMEOUT_SECONDS, ask
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_formatted, object_format_option
 from pyswarm.cli.settings import Settings, pass_settings
@@ -20,15 +21,13 @@ from pyswarm.cli.view.cluster.info import (
     settings_info,
     with_docker_fields,
 )
+from pyswarm.common.clients.ca_status import external_ca_warnings
 from pyswarm.common.node.full_disk import full_disk
 from pyswarm.common.node.settings_file import effective_settings
+from pyswarm.common.rules.floating_address import floating_holders, floating_problem
 from pyswarm.proto.errors import Locked, SwarmError, Unavailable
+from pyswarm.proto.model.objects import Cluster
 
-if TYPE_CHECKING:
-    from pyswarm.cli.client.control import ControlClient
-    from pyswarm.proto.model.objects import Cluster
-
-STATUS_TIMEOUT_SECONDS = 10.0
 LEADER_TIMEOUT_SECONDS = 2.0
 """How long to wait for the leader. Short, because users run `info` when there may be none."""
 
@@ -76,23 +75,17 @@ async def _info(settings: Settings) -> dict[str, Any]:
 
 
 async def _query_manager(settings: Settings) -> dict[str, Any]:
-    from pyswarm.cli.client.control import connect
-
     async with connect(settings) as client:
         response = await client.info()
         cluster = await _read_cluster(client) if response.leader_node_id else None
         details = {} if cluster is None else network_info(cluster.spec)
         warnings = list(response.warnings)
         if cluster is not None and (address := cluster.floating_address):
-            from pyswarm.common.rules.floating_address import floating_holders, floating_problem
-
             nodes = await client.nodes()
             details |= {"FloatingAddress": address, "FloatingAddressHolders": floating_holders(address, nodes)}
             if (problem := floating_problem(address, nodes)) is not None:
                 warnings.append(f"{problem.message}. {problem.remedy}")
         if cluster is not None and cluster.root_ca.external_cas:
-            from pyswarm.common.clients.ca_status import external_ca_warnings
-
             details["ExternalCAs"] = [ca.url for ca in cluster.root_ca.external_cas]
             warnings += await external_ca_warnings(client.channel)
     details |= {"Warnings": warnings} if warnings else {}
@@ -111,7 +104,7 @@ async def _query_manager(settings: Settings) -> dict[str, Any]:
     )
 
 
-async def _read_cluster(client: "ControlClient") -> "Cluster | None":
+async def _read_cluster(client: ControlClient) -> Cluster | None:
     """Return the cluster object, or None if no leader answers in time."""
     try:
         async with asyncio.timeout(LEADER_TIMEOUT_SECONDS):

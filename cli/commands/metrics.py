@@ -6,6 +6,11 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.metrics.exposition import render
+from pyswarm.cli.metrics.grafana import dashboard_json
+from pyswarm.cli.metrics.readings import read_metrics
+from pyswarm.cli.metrics.rules import rules_yaml
+from pyswarm.cli.metrics.scraper import Scraper
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.errors import InvalidArgument
 
@@ -27,14 +32,9 @@ def metrics(settings: Settings, listen: str | None, per_task: bool, rules: bool,
     flags = [flag for flag, is_set in options.items() if is_set]
     if (rules or grafana) and len(flags) > 1:
         raise InvalidArgument(f"{flags[0]} cannot be combined with {flags[1]}", remedy="Run a command for each.")
-    # Each mode imports its own libraries: aiohttp alone takes longer than printing the metrics.
     if rules:
-        from pyswarm.cli.metrics.rules import rules_yaml
-
         click.echo(rules_yaml(), nl=False)
     elif grafana:
-        from pyswarm.cli.metrics.grafana import dashboard_json
-
         click.echo(dashboard_json(), nl=False)
     elif listen is not None:
         run(_serve(settings, listen, per_task=per_task))
@@ -43,7 +43,7 @@ def metrics(settings: Settings, listen: str | None, per_task: bool, rules: bool,
 
 
 async def _serve(settings: Settings, listen: str, *, per_task: bool) -> None:
-    from pyswarm.cli.metrics.scraper import Scraper
+    # aiohttp takes longer to import than printing the metrics.
     from pyswarm.cli.metrics.server import parse_listen_address, serve
 
     address = parse_listen_address(listen)
@@ -51,9 +51,6 @@ async def _serve(settings: Settings, listen: str, *, per_task: bool) -> None:
 
 
 async def _print_once(settings: Settings, *, per_task: bool) -> None:
-    from pyswarm.cli.metrics.exposition import render
-    from pyswarm.cli.metrics.readings import read_metrics
-
     async with connect(settings) as client:
         readings = await read_metrics(client, per_task=per_task)
     if not readings.is_empty:

@@ -10,6 +10,7 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run, run_query
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands.deployed_routes import echo_routes
 from pyswarm.cli.commands.following import continues_in_background, follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
@@ -203,8 +204,6 @@ async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, deta
         base_name = response.name.rpartition(".")[0]
         routed = {service.spec.name for service in services if base_name in route_secret_names(service.spec)}
         if routed and kind == "secret":  # the old passwords work until the proxy has reloaded
-            from pyswarm.cli.commands.deployed_routes import echo_routes
-
             with continues_in_background():
                 await echo_routes(client, routed, quiet=True)
 

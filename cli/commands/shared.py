@@ -2,15 +2,18 @@
 
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
 from types import MappingProxyType
 from typing import Any, TypeVar
 
 import click
 
+from pyswarm.cli.client.run import run, with_client
 from pyswarm.cli.command_classes import all_of
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.output import write_raw
-from pyswarm.cli.view.table import Column, Row, render_list
+from pyswarm.cli.view.table import Column, Row, json_text, render_list, render_template
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line, escape_message
@@ -18,6 +21,7 @@ from pyswarm.proto.errors import InvalidArgument, SwarmError
 
 Command = Callable[..., Any]
 T = TypeVar("T")
+Client = TypeVar("Client")
 
 
 format_option = click.option(
@@ -123,19 +127,13 @@ def echo_list(rows: Sequence[Row], columns: Sequence[Column], *, format_: str, q
 
 def echo_template(format_: str, value: Mapping[str, Any]) -> None:
     """Print a value with a `--format` template: escaped on a terminal, and verbatim otherwise."""
-    from pyswarm.cli.view.templates import compile_escaping
-    from pyswarm.common.template.engine import compile_template, unescape
-
-    render = (compile_escaping if sys.stdout.isatty() else compile_template)(unescape(format_))
-    write_raw(sys.stdout, f"{render(value)}\n")
+    write_raw(sys.stdout, f"{render_template([value], format_, exact_values=not sys.stdout.isatty())}\n")
 
 
 def echo_formatted(format_: str, value: Mapping[str, Any]) -> None:
     """Print a value as `--format` requests: as one line of JSON, or with a template."""
     if format_ == "json":
-        import json
-
-        click.echo(json.dumps(value, ensure_ascii=False))
+        click.echo(json_text(value))
     else:
         echo_template(format_, value)
 
@@ -153,9 +151,7 @@ def echo_event(event: Mapping[str, Any], at: float, format_: str) -> None:
 def echo_objects(objects: Sequence[Mapping[str, Any]], format_: str) -> None:
     """Print the results of `inspect` as one JSON list, or each one with a template."""
     if format_ in ("", "json"):
-        import json
-
-        click.echo(json.dumps(objects, indent=4, ensure_ascii=False))
+        click.echo(json_text(objects, indent=4))
     else:
         for item in objects:
             echo_template(format_, item)
@@ -216,6 +212,15 @@ async def collect_failures(names: Sequence[str], action: Callable[[str], Awaitab
     """Like `run_for_each`, for actions without a result."""
     _, failures = await run_for_each(names, action)
     return failures
+
+
+def run_for_names(
+    connection: AbstractAsyncContextManager[Client],
+    names: Sequence[str],
+    action: Callable[[Client, str], Awaitable[None]],
+) -> list[SwarmError]:
+    """Connect, call `action` for each name in order, and return the failures."""
+    return run(with_client(connection, lambda client: collect_failures(names, partial(action, client))))
 
 
 def echo_each_failure(failures: Sequence[SwarmError]) -> None:

@@ -210,12 +210,11 @@ def _enroll(
         instructions = view.how_to_redeem(response.user.spec.name, response.invitation, response.cluster.manager_addrs)
         click.echo(response.invitation if quiet else instructions)
         return
-    from pyswarm.cli.contexts.credentials import Credentials, format_credentials
-    from pyswarm.common.pki.csr import make_csr
+    from pyswarm.cli.contexts.credentials import new_credentials
 
-    key_pem, csr_pem = make_csr()
-    key = pb.KeyRequest(csr_pem=csr_pem, label="credentials")
-    enrollment = run(with_client(connect_users(settings), lambda client: call(client, key)))
-    addresses, roots_pem = tuple(enrollment.cluster.manager_addrs), enrollment.cluster.root_ca_pem
-    line = Credentials(key_pem=key_pem, roots_pem=roots_pem, addresses=addresses)
-    click.echo(format_credentials(line))
+    def register(csr_pem: str) -> tuple[Sequence[str], str]:
+        key = pb.KeyRequest(csr_pem=csr_pem, label="credentials")
+        cluster = run(with_client(connect_users(settings), lambda client: call(client, key))).cluster
+        return cluster.manager_addrs, cluster.root_ca_pem
+
+    click.echo(new_credentials(register))

@@ -4,6 +4,7 @@ import platform
 
 import click
 
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime_summary import runtime_version
 from pyswarm.cli.command_classes import Command
@@ -34,8 +35,6 @@ def version(settings: Settings, format_: str) -> None:
 
 async def _server_version(settings: Settings) -> tuple[str, str]:
     """Return (version, error message), of which one is empty. Without a manager, ask this node's runtime."""
-    from pyswarm.cli.client.control import connect
-
     try:
         async with connect(settings) as client:
             return (await client.info()).server_version, ""

@@ -2,12 +2,16 @@
 
 import click
 
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_formatted, object_format_option
 from pyswarm.cli.settings import DEFAULT_CONTEXT, Settings, pass_settings
+from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.contexts import identity_json, identity_text
+from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.users import UserRole, UserSpec
+from pyswarm.proto.v1 import users_pb2
 
 _ROOT = UserSpec(name="root", role=UserRole.ADMIN)
 
@@ -28,11 +32,6 @@ def whoami(settings: Settings, format_: str) -> None:
 
 async def _identity(settings: Settings) -> tuple[UserSpec, str, str, int]:
     """Return the user, the id of the key, the id of the cluster, and the number of managers."""
-    from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
-    from pyswarm.cli.transport.stubs import service_stub
-    from pyswarm.proto.codec.messages import from_message
-    from pyswarm.proto.v1 import users_pb2
-
     async with connect(settings) as client:
         if settings.context is None:  # GetInfo, because older managers have no WhoAmI
             info = await client.info()

@@ -12,6 +12,7 @@ from pyswarm.cli.compose.merge import drop_replaced
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, declared_name
 from pyswarm.common.validation.routes import route_problems
+from pyswarm.common.values.route_options import SWITCH_OPTIONS, VALUE_OPTIONS, lost_protection, parse_network
 from pyswarm.common.values.routes import (
     ROUTE_PROTOCOLS,
     format_address,
@@ -48,8 +49,6 @@ def routes_of(service: Section, secrets: DeclaredPayloads, warnings: Warnings) -
 
 
 def _warn_of_lost_protection(protected: list[Route], entries: list[tuple[Node, Route]], warnings: Warnings) -> None:
-    from pyswarm.common.values.route_options import lost_protection
-
     last_entries = {route_key(route): (node, route) for node, route in entries}
     for earlier in protected:
         node, route = last_entries[route_key(earlier)]
@@ -103,8 +102,6 @@ def _route_with_options(node: Node, path: str, warnings: Warnings) -> Route:
 
 
 def _options(entry: Section) -> RouteOptions:
-    from pyswarm.common.values.route_options import SWITCH_OPTIONS, VALUE_OPTIONS, parse_network
-
     for key, has_value in (("basic_auth", not entry.is_blank("basic_auth")), ("allow", entry.items("allow"))):
         if key in entry.table.entries and not has_value:
             message = f"{entry.name(key)} is empty, so the route would be open to everyone"

@@ -6,6 +6,7 @@ shell or a CI system, and zlib's checksum detects a line that was cut or changed
 
 import base64
 import zlib
+from collections.abc import Callable, Sequence
 from typing import Annotated, Final
 
 import msgspec
@@ -14,6 +15,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from pyswarm.common.pki.csr import make_csr
 from pyswarm.proto.errors import InvalidArgument
 
 PREFIX: Final = "SWMCRD-1-"
@@ -30,6 +32,13 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
 
     def __repr__(self) -> str:
         return f"Credentials(addresses={self.addresses!r}, …)"
+
+
+def new_credentials(register: Callable[[str], tuple[Sequence[str], str]]) -> str:
+    """Make a key, and return its line. `register` takes its CSR, and returns the managers' addresses and root CAs."""
+    key_pem, csr_pem = make_csr()
+    addresses, roots_pem = register(csr_pem)
+    return format_credentials(Credentials(key_pem=key_pem, roots_pem=roots_pem, addresses=tuple(addresses)))
 
 
 def format_credentials(credentials: Credentials) -> str:

@@ -14,7 +14,8 @@ from contextlib import suppress
 
 import click
 
-from pyswarm.cli.dashboard.backend import Options, open_backend
+from pyswarm.cli.dashboard.backend import Options as Options
+from pyswarm.cli.dashboard.backend import open_backend
 from pyswarm.cli.dashboard.records import Viewer
 from pyswarm.cli.dashboard.server import HOST, listening
 from pyswarm.cli.settings import Settings

@@ -1,12 +1,6 @@
-"""The flags that describe a certificate authority. cryptography is imported only when their files are read."""
-
-import time
-from collections.abc import Sequence
-from typing import Any
+"""The flag for an external certificate authority. `ca_files.py` reads the files that it names."""
 
 import click
-
-from pyswarm.proto.errors import InvalidArgument
 
 external_ca_option = click.option(
     "--external-ca",
@@ -14,39 +8,3 @@ external_ca_option = click.option(
     metavar="SPEC",
     help="Server that signs certificates: protocol=cfssl,url=URL[,cacert=FILE][,cert=FILE,key=FILE]; tried in order",
 )
-
-
-def new_ca_options(ca_cert: str | None, ca_key: str | None, external_ca: Sequence[str]) -> dict[str, Any]:
-    """Return pyswarmd's options for `init` with these flags. Raises InvalidArgument."""
-    if ca_cert is None and ca_key is None and not external_ca:
-        return {}
-    from pyswarm.common.pki.ca_options import encode_ca
-    from pyswarm.common.pki.external_ca import parse_external_cas
-    from pyswarm.common.pki.imported_ca import import_ca
-    from pyswarm.common.pki.pem_files import read_file
-
-    if ca_cert is None:
-        raise InvalidArgument(
-            f"{'--external-ca' if external_ca else '--ca-key'} needs --ca-cert",
-            remedy="Add --ca-cert FILE, with the certificate of the CA that signs.",
-        )
-    root = import_ca(
-        read_file(ca_cert),
-        None if ca_key is None else read_file(ca_key),
-        parse_external_cas(external_ca),
-        now=time.time(),
-        certificate_source=ca_cert,
-        key_source=ca_key or "",
-    )
-    return encode_ca(root)
-
-
-def restored_ca_options(external_ca: Sequence[str]) -> dict[str, Any]:
-    """Return pyswarmd's options for `restore` with this flag. Raises InvalidArgument."""
-    if not external_ca:
-        return {}
-    from pyswarm.common.pki.ca_options import encode_ca
-    from pyswarm.common.pki.external_ca import parse_external_cas
-    from pyswarm.proto.model.objects import RootCA
-
-    return encode_ca(RootCA(external_cas=parse_external_cas(external_ca)))

@@ -6,10 +6,18 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.common.docker_api.mount_options import as_cluster_mount
 from pyswarm.common.rules.windows import check_named_pipe
 from pyswarm.common.specs.mount_text import with_recursion, with_service_propagation
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.common.values.ports import check_protocol, parse_short_port
+from pyswarm.common.values.route_options import (
+    OPTION_KEYS,
+    SWITCH_OPTIONS,
+    VALUE_OPTIONS,
+    parse_network,
+    redirect_options,
+)
 from pyswarm.common.values.routes import (
     is_short_route,
     parse_host,
@@ -95,8 +103,6 @@ def parse_route(text: str, defaults: RouteOptions = NO_OPTIONS) -> Route:
 
     The options that the text does not name come from `defaults`, except for a redirect.
     """
-    from pyswarm.common.values.route_options import OPTION_KEYS
-
     if "=" not in text:
         return replace(parse_short_route(text), options=replace(defaults, redirect=""))
     keys = {*_ROUTE_KEYS, "target", "protocol", *(key.replace("_", "-") for key in OPTION_KEYS)}
@@ -117,8 +123,6 @@ def parse_route(text: str, defaults: RouteOptions = NO_OPTIONS) -> Route:
 
 
 def _route_options(text: str, fields: Mapping[str, str], defaults: RouteOptions) -> RouteOptions:
-    from pyswarm.common.values.route_options import SWITCH_OPTIONS, VALUE_OPTIONS, parse_network, redirect_options
-
     changes: dict[str, Any] = {"redirect": ""}
     for key in SWITCH_OPTIONS:
         if (name := key.replace("_", "-")) in fields:
@@ -186,8 +190,6 @@ def parse_mount(text: str) -> Mount:
     if kind == "npipe":
         check_named_pipe(mount.source)
     elif kind == "cluster":
-        from pyswarm.common.docker_api.mount_options import as_cluster_mount
-
         mount = as_cluster_mount(mount)
     recursive = fields.get("bind-recursive", "disabled" if _is_set(text, fields, "bind-nonrecursive") else "enabled")
     return with_service_propagation(with_recursion(mount, recursive), fields.get("bind-propagation", ""))

@@ -3,7 +3,11 @@
 from types import ModuleType
 from typing import Any
 
+import pyswarm.proto.v1  # noqa: F401 - first, because it makes protobuf's imports much cheaper
+
+# isort: split
 from google.protobuf.descriptor import ServiceDescriptor
+from google.protobuf.message_factory import GetMessageClass
 
 
 def service_stub(channel: Any, messages: ModuleType, service: str) -> Any:
@@ -17,9 +21,6 @@ class _Stub:
         self._service = service
 
     def __getattr__(self, name: str) -> Any:
-        # Imported late, because this import is much cheaper once pyswarm.proto.v1 has been imported.
-        from google.protobuf.message_factory import GetMessageClass
-
         method = self._service.methods_by_name.get(name)
         if method is None:
             raise AttributeError(f"{self._service.full_name} has no method {name}")

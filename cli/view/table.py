@@ -13,7 +13,6 @@ SHORT_ID = 12
 
 _GAP = 3
 _WIDTH_MIN = 10
-_WORDS = re.compile(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 _NUMBER = re.compile(r"(\d+)")
 _LINE_BREAKS = re.compile(r"[\t\n\r]+")
 
@@ -54,23 +53,29 @@ def render_list(
     if format_ in ("", "table"):
         return render_table([c.header for c in columns], [[c.cell(row) for c in columns] for row in rows])
     if format_ == "json":
-        import json
-
-        return "\n".join(escape_line(json.dumps(row, ensure_ascii=False)) for row in rows)
-    return _render_template(rows, columns, format_, exact_values=exact_values)
-
-
-def _render_template(rows: Sequence[Row], columns: Sequence[Column], format_: str, *, exact_values: bool) -> str:
-    from pyswarm.cli.view.templates import compile_escaping
-    from pyswarm.common.template.engine import compile_template, heading, unescape
-
+        return "\n".join(escape_line(json_text(row)) for row in rows)
     if format_.startswith("table"):
-        template = unescape(format_.removeprefix("table").strip(" "))
-        headers = heading(template, lambda name: _header(name, columns)).split("\t")
-        line = compile_escaping(template)
-        return render_table(headers, [line(row).split("\t") for row in rows])
-    line = (compile_template if exact_values else compile_escaping)(unescape(format_))
-    return "\n".join(line(row) for row in rows)
+        return render_template(rows, format_.removeprefix("table").strip(" "), table_columns=columns)
+    return render_template(rows, format_, exact_values=exact_values)
+
+
+def json_text(value: object, *, indent: int | None = None) -> str:
+    import json  # a table does not need it
+
+    return json.dumps(value, indent=indent, ensure_ascii=False)
+
+
+def render_template(
+    rows: Sequence[Row], template: str, *, exact_values: bool = False, table_columns: Sequence[Column] | None = None
+) -> str:
+    """Render a line for each row. With `table_columns`, align the lines at their tabs, under a header."""
+    from pyswarm.cli.view.templates import compile_format, template_headers
+
+    lines = list(map(compile_format(template, exact_values=exact_values), rows))
+    if table_columns is None:
+        return "\n".join(lines)
+    headers = template_headers(template, {column.key: column.header for column in reversed(table_columns)})
+    return render_table(headers, [line.split("\t") for line in lines])
 
 
 def render_table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -86,7 +91,3 @@ def render_table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "\n".join(
         "".join(cell.ljust(width) for cell, width in zip(line, widths, strict=False)).rstrip() for line in lines
     )
-
-
-def _header(name: str, columns: Sequence[Column]) -> str:
-    return next((c.header for c in columns if c.key == name), _WORDS.sub(" ", name).upper())

@@ -1,7 +1,7 @@
 """Retry policy for commands that follow or wait, while no manager or local daemon is reachable."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TypeVar
 
 from pyswarm.common.backoff import Backoff
@@ -52,6 +52,27 @@ async def retry_while_unavailable(wait: Callable[[], Awaitable[T]]) -> T:
             return await wait()
         except Unavailable as failure:
             await retry.wait_or_raise(failure)
+
+
+async def poll_reconnecting(
+    read: Callable[[], Awaitable[T]],
+    interval_seconds: Callable[[T], float],
+    on_failure: Callable[[Unavailable], None] | None,
+) -> AsyncIterator[T]:
+    """Yield the results of `read`, which is retried once it has succeeded. Raises Unavailable."""
+    result, retry = await read(), ReconnectPolicy()
+    while True:
+        yield result
+        retry.reset()
+        await asyncio.sleep(interval_seconds(result))
+        while True:
+            try:
+                result = await read()
+                break
+            except Unavailable as error:
+                if on_failure is not None:
+                    on_failure(error)
+                await retry.wait_or_raise(error)
 
 
 serve_old_names(__name__)

@@ -15,7 +15,8 @@ from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
 from pyswarm.cli.client.standalone import StandaloneClient, connect_standalone
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
 from pyswarm.cli.client.worker import have_served
-from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS, detach_keys_option
 from pyswarm.cli.commands.containers.standalone import standalone_id
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
 from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_stderr, echo_warnings
@@ -23,7 +24,7 @@ from pyswarm.cli.failure import explain
 from pyswarm.cli.flags.run.spec import STREAMS, Caller, attached_streams, new_container
 from pyswarm.cli.input_files import read_text
 from pyswarm.cli.progress.pull import PullLines
-from pyswarm.cli.settings import Settings
+from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.docker_api.failed_start import START_FAILED_STATUS, failed_start
 from pyswarm.common.rules.kernel_support import warnings_of
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
@@ -53,9 +54,15 @@ def create_container(settings: Settings, /, image: str, command: Sequence[str], 
     click.echo(run(_create(settings, _spec_of(flags, image, command), flags)))
 
 
-def start_containers(
-    settings: Settings, attach: bool, interactive: bool, detach_keys: str, names: Sequence[str]
-) -> int:
+@click.command(cls=Command, help="Start one or more created or stopped containers. They keep their files and logs.")
+@click.option(
+    "-a", "--attach", is_flag=True, help="Attach STDOUT/STDERR, forward signals, and exit with the container's status"
+)
+@click.option("-i", "--interactive", is_flag=True, help="Like --attach, and also attach the container's STDIN")
+@detach_keys_option
+@click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
+@pass_settings
+def start(settings: Settings, attach: bool, interactive: bool, detach_keys: str, names: Sequence[str]) -> int:
     if not (attach or interactive):
 
         async def start_and_echo(name: str) -> None:

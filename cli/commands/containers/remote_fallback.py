@@ -10,6 +10,7 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.container_lookup import TaskNotHere, may_name_task
+from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import FailedPrecondition
 
 T = TypeVar("T")
@@ -57,7 +58,5 @@ def _service_hint() -> str:
 
 def _can_relay_to(settings: Settings, node_id: str) -> bool:
     """Whether this node is a manager, and `node_id` is another node."""
-    from pyswarm.common.node.node_record import read_node_record
-
     record = read_node_record(settings.paths.node_file)
     return record is not None and node_id not in ("", record.node_id) and is_served(settings.paths.manager_socket)

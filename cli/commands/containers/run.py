@@ -1,4 +1,4 @@
-"""`pyswarm run`, `create` and `start`.
+"""`pyswarm run` and `create`.
 
 The implementation is in launch.py, so that help and shell completion do not import the clients.
 """
@@ -61,17 +61,3 @@ def create(settings: Settings, /, **arguments: Any) -> None:
     from pyswarm.cli.commands.containers.launch import create_container
 
     create_container(settings, **arguments)
-
-
-@click.command(cls=Command, help="Start one or more created or stopped containers. They keep their files and logs.")
-@click.option(
-    "-a", "--attach", is_flag=True, help="Attach STDOUT/STDERR, forward signals, and exit with the container's status"
-)
-@click.option("-i", "--interactive", is_flag=True, help="Like --attach, and also attach the container's STDIN")
-@_detach_keys_option
-@click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
-@pass_settings
-def start(settings: Settings, /, **arguments: Any) -> int:
-    from pyswarm.cli.commands.containers.launch import start_containers
-
-    return start_containers(settings, **arguments)

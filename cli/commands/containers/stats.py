@@ -11,6 +11,7 @@ from pyswarm.cli.client.containers import ContainersClient, connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
+from pyswarm.cli.commands.containers.task_streams import print_processes
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option
 from pyswarm.cli.output import write_raw
 from pyswarm.cli.settings import Settings, pass_settings
@@ -25,6 +26,9 @@ from pyswarm.cli.view.table import render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
+
+if sys.platform != "win32":
+    import pwd
 
 _INTERVAL_SECONDS = 1.0
 _CLEAR = "\x1b[H\x1b[2J"
@@ -112,14 +116,10 @@ def top(settings: Settings, name: str, options: Sequence[str]) -> None:
         click.echo(render_list(top_rows(run(find()), _user_names(), now=SYSTEM_CLOCK.now()), TOP_COLUMNS))
 
     def remote(target: str) -> None:
-        from pyswarm.cli.commands.containers.task_streams import print_processes
-
         print_processes(settings, target)
 
     on_container_or_task(settings, name, local=local, remote=remote)
 
 
 def _user_names() -> dict[int, str]:
-    import pwd  # not on Windows
-
     return {entry.pw_uid: entry.pw_name for entry in pwd.getpwall()}

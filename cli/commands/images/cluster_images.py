@@ -1,17 +1,27 @@
-"""`image push|ls|rm --cluster`, and `image load` through a context: images stored in the cluster itself."""
+"""`image push|ls|rm --cluster`: images stored in the cluster itself."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, BinaryIO
+from typing import Any
 
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.run import run, with_client
 from pyswarm.cli.client.runtime import runtime_channel
-from pyswarm.cli.commands.shared import collect_failures
+from pyswarm.cli.commands.shared import (
+    collect_failures,
+    echo_list,
+)
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.view.images.cluster_images import COLUMNS, cluster_image_rows
+from pyswarm.cli.view.images.local_images import (
+    filter_cluster_images,
+)
 from pyswarm.common.clients.image_offers import ImageOffers
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.v1 import layers_pb2 as pb
@@ -56,19 +66,11 @@ async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None
     click.echo(image.reference)
 
 
-async def load_into_cluster(settings: Settings, archive: BinaryIO, *, quiet: bool) -> None:
-    from pyswarm.cli.client.remote_build import RemoteBuilder
-
-    settings.announce_context()
-    async with connect(settings) as client:
-        images = await RemoteBuilder(settings, client).load(archive)
-    for image in images if not quiet else ():
-        click.echo(f"Loaded image: {image.reference.partition('@')[0]}")
-
-
-async def cluster_images(settings: Settings) -> Sequence[pb.ClusterImageStatus]:
-    async with connect(settings) as client:
-        return (await _stub(client.channel).ListClusterImages(pb.ListClusterImagesRequest())).images
+def list_cluster_images(settings: Settings, filters: Filters, *, format_: str, quiet: bool, full_digest: bool) -> None:
+    request = pb.ListClusterImagesRequest()
+    response = run(with_client(connect(settings), lambda client: _stub(client.channel).ListClusterImages(request)))
+    rows = cluster_image_rows(response.images, now=SYSTEM_CLOCK.now(), full_digest=full_digest)
+    echo_list(filter_cluster_images(rows, filters), COLUMNS, format_=format_, quiet=quiet)
 
 
 async def remove_from_cluster(settings: Settings, names: Sequence[str]) -> list[SwarmError]:

@@ -31,7 +31,6 @@ from pyswarm.cli.view.images.local_images import (
     DIGEST_COLUMNS,
     IMAGE_COLUMNS,
     StoredImage,
-    filter_cluster_images,
     find_image,
     image_json,
     image_rows,
@@ -88,13 +87,9 @@ def list_images(
     criteria = parse_filters(filters, ("reference", "dangling") if cluster else image_list.FILTERS)
     criteria = criteria.with_value("reference", name) if name else criteria
     if cluster:
-        from pyswarm.cli.commands.images.cluster_images import cluster_images
-        from pyswarm.cli.view.images.cluster_images import COLUMNS, cluster_image_rows
+        from pyswarm.cli.commands.images.cluster_images import list_cluster_images
 
-        cluster_rows = cluster_image_rows(
-            run(cluster_images(settings)), now=SYSTEM_CLOCK.now(), full_digest=no_trunc or digests
-        )
-        echo_list(filter_cluster_images(cluster_rows, criteria), COLUMNS, format_=format_, quiet=quiet)
+        list_cluster_images(settings, criteria, format_=format_, quiet=quiet, full_digest=no_trunc or digests)
         return
 
     async def find() -> list[StoredImage]:

@@ -76,7 +76,9 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
         archives = {out: files.enter_context(_archive(out)) for out in outputs if out.destination}
         file_archives = [archive for out, archive in archives.items() if out.kind != "docker"]
         if settings.context is not None:
-            result = run(_build_in_cluster(settings, request, inputs, display))
+            from pyswarm.cli.commands.images.remote_builds import build_in_cluster
+
+            result = run(build_in_cluster(settings, request, inputs, display))
         else:
             result = run(_build(settings, request, inputs, display, file_archives))
         for output, archive in archives.items():
@@ -219,23 +221,6 @@ async def _build(
             display.update(output)
 
     return await display.follow(build_image(settings, request, inputs, on_output))
-
-
-async def _build_in_cluster(
-    settings: Settings, request: pb.BuildRequest, inputs: Offered, display: BuildDisplay
-) -> pb.BuildResult:
-    from pyswarm.cli.client.control import connect
-    from pyswarm.cli.client.remote_build import RemoteBuilder
-    from pyswarm.cli.projects.dockerfile_reads import named_registries
-
-    settings.announce_context()
-    async with connect(settings) as client:
-        builder, registries = RemoteBuilder(settings, client), named_registries(request)
-        built = await display.follow(builder.build(request, inputs, display.update, registries=registries))
-    if display.mode != "quiet":
-        display.echo([f"built on {built.node_name} and stored in the cluster: {i.reference}" for i in built.images])
-    built.result.names[:] = [image.reference.partition("@")[0] for image in built.images]
-    return built.result
 
 
 async def _save(settings: Settings, result: pb.BuildResult, archive: IO[bytes]) -> None:

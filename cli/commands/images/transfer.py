@@ -94,7 +94,7 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
         raise InvalidArgument("nothing to load", remedy="Use -i FILE, or redirect an archive to standard input.")
     with nullcontext(sys.stdin.buffer) if file is None else Path(file).open("rb") as archive:
         if settings.context is not None:
-            from pyswarm.cli.commands.images.cluster_images import load_into_cluster
+            from pyswarm.cli.commands.images.remote_builds import load_into_cluster
 
             run(load_into_cluster(settings, archive, quiet=quiet))
             return

@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.join import require_port_support
 from pyswarm.cli.client.local_only import require_local_node
@@ -19,7 +20,8 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import address_options, echo_stderr
-from pyswarm.cli.flags.ca import external_ca_option, restored_ca_options
+from pyswarm.cli.flags.ca import external_ca_option
+from pyswarm.cli.flags.ca_files import restored_ca_options
 from pyswarm.cli.input_files import decode_token, read_bytes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.after_restore import paused_automation_text
@@ -27,11 +29,13 @@ from pyswarm.cli.view.cluster.membership import restored, stranded_volumes_text
 from pyswarm.cli.view.volumes.backup_targets import steps_after_restore
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.backup.backup_file import KEY_PREFIX, BackupWriter, new_key, parse_key
+from pyswarm.common.backup.cluster_repository import ClusterRepository
 from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.addresses import advertise_address, listen_address, machine_addresses
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.manager_ports import split_port_flags
+from pyswarm.common.restic.repository import check_target_url, parse_credentials
 from pyswarm.common.values.human import ago, size
 from pyswarm.proto.errors import InvalidArgument
 
@@ -73,8 +77,6 @@ async def _backup(
     settings: Settings, path: Path, key: bytes, print_key: Callable[[], None]
 ) -> tuple[int, BackupMetadata]:
     """Write the backup. The key is printed before an older backup is replaced, so a usable backup always exists."""
-    from pyswarm.cli.client.control import connect
-
     async with connect(settings) as client:
         stream = client.backup()
         metadata = await anext(stream)
@@ -186,9 +188,6 @@ def restore(
 
 async def _download(url: str, path: Path, *, key: str, credentials: bytes, snapshot_id: str) -> str:
     """Download a backup of the cluster state, and return the target's name as recorded in that backup."""
-    from pyswarm.common.backup.cluster_repository import ClusterRepository
-    from pyswarm.common.restic.repository import check_target_url, parse_credentials
-
     check_target_url(url)
     repository = ClusterRepository(url, key=key, credentials=parse_credentials(credentials))
     downloaded, source = await repository.download(path, snapshot_id)

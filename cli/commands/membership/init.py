@@ -4,7 +4,9 @@ import asyncio
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.join import (
     REPLY_TIMEOUT_SECONDS,
@@ -18,18 +20,21 @@ from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.if_needed import check_existing_node, check_flags_match, is_option_set
 from pyswarm.cli.commands.shared import address_options, echo_stderr
-from pyswarm.cli.flags.ca import external_ca_option, new_ca_options
+from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import how_to_unlock, initialized, only_manager, stranded_volumes_text
+from pyswarm.common.clients.ca_status import external_ca_warnings
 from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
 from pyswarm.common.node.addresses import advertise_address, listen_address, machine_addresses, with_port
 from pyswarm.common.node.data_path_options import data_path_address, network_settings
 from pyswarm.common.node.manager_ports import split_port_flags
 from pyswarm.common.node.node_record import read_node_record
+from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, SwarmError, Unavailable
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
+from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import Availability
 from pyswarm.proto.ports import API_PORT
 
@@ -151,9 +156,12 @@ def init(
     newer_options: dict[str, Any] = {
         "node_labels": parse_labels(label),
         "remove_down_nodes_after_seconds": remove_down_nodes_after,
-        # The CA may have been rotated since, and its files removed.
-        **({} if is_repeated else new_ca_options(ca_cert, ca_key, external_ca)),
     }
+    # On a repeated init, the CA may have been rotated since, and its files removed.
+    if not is_repeated and (ca_cert is not None or ca_key is not None or external_ca):
+        from pyswarm.cli.flags.ca_files import new_ca_options
+
+        newer_options |= new_ca_options(ca_cert, ca_key, external_ca)
     run(
         _init(
             settings,
@@ -175,10 +183,6 @@ def init(
 
 
 async def _init(settings: Settings, *, if_needed: bool, is_quiet: bool, **options: Any) -> None:
-    # Imported late: the control API client loads gRPC, which would delay errors about flags.
-    from pyswarm.cli.client.control import connect
-    from pyswarm.common.clients.ca_status import external_ca_warnings
-
     await ensure_running(settings)
     if options.keys() & {"node_labels", "remove_down_nodes_after_seconds", "ca"}:
         await require_recent_supervisor(settings)
@@ -210,8 +214,6 @@ async def _check_existing_manager(settings: Settings, options: dict[str, Any]) -
 
     Only the cluster settings that are fixed at creation are compared: administrators may have changed the others.
     """
-    from pyswarm.cli.client.control import connect
-
     node = check_existing_node(settings, options)
     if not node.is_manager:
         raise FailedPrecondition(
@@ -265,9 +267,6 @@ async def _force_new_cluster(
     settings: Settings, addresses: dict[str, Any], changes: dict[str, Any], availability: Availability | None
 ) -> None:
     """Recover from quorum loss. `changes` to the cluster's spec are validated first, and written after recovery."""
-    from pyswarm.common.validation.specs import validate_cluster_spec
-    from pyswarm.proto.model.spec import ClusterSpec
-
     validate_cluster_spec(ClusterSpec(**changes))
     await ensure_running(settings)
     await _check_quorum_is_lost(settings)
@@ -290,10 +289,6 @@ async def _apply_after_recovery(
     settings: Settings, node_id: str, changes: dict[str, Any], availability: Availability | None
 ) -> None:
     """Apply the new settings. Version 0 skips the version check, as the new leader is still updating both objects."""
-    from msgspec.structs import replace
-
-    from pyswarm.cli.client.control import connect
-
     async with connect(settings) as client:
         cluster = await client.cluster(with_tokens=False)
         await client.update_cluster(replace(cluster, version=0), replace(cluster.spec, **changes))
@@ -306,8 +301,6 @@ async def _apply_after_recovery(
 
 async def _check_quorum_is_lost(settings: Settings) -> None:
     """Raise FailedPrecondition if the managers still have a quorum, because then nothing needs to be recovered."""
-    from pyswarm.cli.client.control import connect
-
     try:
         async with asyncio.timeout(QUORUM_TIMEOUT_SECONDS), connect(Settings(settings.paths)) as client:
             await client.cluster(with_tokens=False)

@@ -31,6 +31,7 @@ from pyswarm.common.node.addresses import (
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.manager_ports import split_port_flags
 from pyswarm.common.pki.join_token import parse_join_token, root_digest
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.states import Availability
 
@@ -177,9 +178,6 @@ async def _join(
 
 def _check_token_matches_cluster(settings: Settings, token: str) -> None:
     """Check that the token is for this node's cluster. Its root CA digest stays the same when the token is rotated."""
-    # Imported late: it loads gRPC.
-    from pyswarm.common.rpc.tls import read_certificates
-
     if parse_join_token(token).digest != root_digest(read_certificates(settings.paths.certificates).root.decode()):
         raise FailedPrecondition(
             "This node is already part of a different cluster than the token's.",

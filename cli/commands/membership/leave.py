@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 import click
 
+from pyswarm.cli.client.drain import drain, drain_volumes
 from pyswarm.cli.client.join import REPLY_TIMEOUT_SECONDS
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.run import run
@@ -13,6 +14,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.clients.pool_volumes import active_pool_volumes, check_may_leave
 from pyswarm.common.node.kept_volumes import read_kept_volumes
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import FailedPrecondition
@@ -62,10 +64,6 @@ async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, f
     """
     if not drains and not _may_have_volume_pool(settings.paths):
         return
-    # Imported late: they load gRPC.
-    from pyswarm.cli.client.drain import drain, drain_volumes
-    from pyswarm.common.clients.pool_volumes import check_may_leave
-
     try:
         # Do not drain a node that cannot leave.
         await ask(settings, "status", timeout_seconds=REPLY_TIMEOUT_SECONDS)
@@ -89,8 +87,6 @@ async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, f
 
 
 async def _cluster_volumes(settings: Settings, *, force: bool) -> Sequence[str]:
-    from pyswarm.common.clients.pool_volumes import active_pool_volumes
-
     try:
         return await active_pool_volumes(settings.paths) if _may_have_volume_pool(settings.paths) else ()
     except FailedPrecondition as error:

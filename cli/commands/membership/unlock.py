@@ -7,6 +7,7 @@ import sys
 
 import click
 
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
@@ -58,8 +59,6 @@ def unlock_key(settings: Settings, rotate: bool, quiet: bool) -> None:
 
 
 async def _unlock_key(settings: Settings, *, rotate: bool) -> str:
-    from pyswarm.cli.client.control import connect
-
     async with connect(settings) as client:
         if rotate:
             cluster = await client.cluster(with_tokens=False)

@@ -6,6 +6,7 @@ import click
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.floating_address import set_floating_address
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_warnings
@@ -14,6 +15,7 @@ from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.floating_address import parse_floating_address
 from pyswarm.common.specs.constraint import parse_constraint
 
 
@@ -85,8 +87,6 @@ def update(
         click.echo(context.get_help())
         return
     if floating_address:
-        from pyswarm.common.rules.floating_address import parse_floating_address
-
         parse_floating_address(floating_address)
     if changes or external_ca:
         key = run(_update(settings, changes, external_ca))
@@ -106,8 +106,6 @@ def _constraints(texts: Sequence[str]) -> tuple[str, ...]:
 
 
 async def _update_floating_address(settings: Settings, address: str) -> None:
-    from pyswarm.cli.client.floating_address import set_floating_address
-
     async with connect(settings) as client:
         holder, warnings = await set_floating_address(client, address)
     echo_warnings(warnings)

@@ -8,6 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.remote_build import remove_stack_images
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.stack_volumes import StackVolume, list_stack_volumes, remove_stack_volumes
 from pyswarm.cli.command_classes import Command
@@ -19,6 +20,7 @@ from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.external_volumes import cluster_volumes, declared_names, deletable_volumes, unlisted_volumes
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, load_project_name
+from pyswarm.cli.projects.mounts.file_images import is_seed_image
 from pyswarm.cli.projects.takeover import PROJECT_LABEL
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
@@ -128,9 +130,6 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
         for row in remaining:
             click.echo(f"Service {row.spec.name} is kept: its profile is not active")
         if removal.images or removal.volumes:
-            from pyswarm.cli.client.remote_build import remove_stack_images
-            from pyswarm.cli.projects.mounts.file_images import is_seed_image
-
             # An `up` that has failed or did not wait leaves seed images, which hold the uploaded data.
             only = None if removal.images else partial(is_seed_image, stack)
             for image in await remove_stack_images(client, stack, only=only):

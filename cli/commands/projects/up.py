@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 from pyswarm.cli.commands.following import run_and_follow
 from pyswarm.cli.commands.projects.options import (
     confirm,
@@ -21,6 +22,7 @@ from pyswarm.cli.commands.projects.options import (
     yes_option,
 )
 from pyswarm.cli.commands.projects.planning import DeployedStack, ProjectPlan, UpOptions, plan_project, read_stack
+from pyswarm.cli.commands.projects.rollout import Rollout
 from pyswarm.cli.commands.projects.seeds import drop_used_seeds
 from pyswarm.cli.commands.projects.written_files import (
     confirm_discarding,
@@ -30,6 +32,7 @@ from pyswarm.cli.commands.projects.written_files import (
 )
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.contexts.addresses import parse_address
 from pyswarm.cli.progress.convergence import FAILING_STATES, failing_warning
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import Upload
@@ -171,8 +174,6 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
             await drop_used_seeds(client, plan.deploy, plan.data_volumes)  # if an earlier `up` did not wait
             return await _finish(settings, client, plan, deployed, options, status="unchanged")
 
-        from pyswarm.cli.commands.projects.rollout import Rollout
-
         outcome = await Rollout(settings, client, plan, options).run()
         if outcome.status == "outdated":
             return _Questions(summary, uploads=(), writes=())
@@ -221,8 +222,6 @@ async def _finish(
     ]
     overview = None
     if routes and options.wait:
-        from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
-
         timeout_seconds = options.wait_seconds or _ROUTE_WAIT_SECONDS
         try:
             overview = await wait_until_served(client, names, timeout_seconds=timeout_seconds, quiet=options.quiet)
@@ -245,8 +244,6 @@ async def _finish(
 async def _cluster_host(settings: Settings, client: ControlClient) -> str:
     """Return the host through which the user reaches the cluster. Nodes may advertise only private addresses."""
     if settings.host:
-        from pyswarm.cli.contexts.addresses import parse_address
-
         return parse_address(settings.host).host
     if settings.context is not None:
         from pyswarm.cli.contexts.store import load_context

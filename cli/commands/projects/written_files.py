@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 import click
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.written_files import written_files
 from pyswarm.cli.commands.projects.options import confirm
 from pyswarm.cli.records import TaskList
 from pyswarm.common.specs.image_mounts import describe_written_files, has_writable_image_mount
@@ -17,8 +18,6 @@ async def describe_writes(client: ControlClient, services: Sequence[Service]) ->
     writers = [service for service in services if has_writable_image_mount(service.spec.task_template)]
     if not writers:
         return []
-    from pyswarm.cli.client.written_files import written_files
-
     lines = []
     for tasks in await asyncio.gather(*(written_files(client, service.id) for service in writers)):
         for task in tasks:

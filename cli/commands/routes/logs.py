@@ -6,12 +6,20 @@ import sys
 from contextlib import suppress
 from functools import partial
 
+import click
+
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.shared import (
+    echo_stderr,
+    format_option,
+    log_time_options,
+    tail_count,
+)
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.settings import Settings
+from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.logs import write_chunks
 from pyswarm.cli.view.services.route_traffic import request_line
 from pyswarm.cli.view.table import render_list
@@ -23,14 +31,29 @@ from pyswarm.proto.errors import InvalidArgument, Unavailable
 from pyswarm.proto.v1.logs_pb2 import LogOptions
 
 
-def print_requests(
-    settings: Settings, selector: str, *, follow: bool, tail: int, since: str, until: str, format_: str
+@click.command(
+    "logs",
+    cls=Command,
+    help="Show the requests of all routes, or of a route (HOST/PATH), a host or a service. "
+    "Without `proxy update --access-log`, only requests that got no valid response are logged.",
+)
+@click.option("-f", "--follow", is_flag=True, help="Follow log output")
+@click.option(
+    "-n", "--tail", default="all", metavar="N|all", help="Number of requests to show from the end (default all)"
+)
+@log_time_options
+@format_option
+@click.argument("selector", metavar="[ROUTE|HOST|SERVICE]", default="")
+@pass_settings
+def logs(
+    settings: Settings, follow: bool, tail: str, since: str, until: str, timestamps: bool, format_: str, selector: str
 ) -> None:
+    del timestamps  # accepted as in `service logs`; every line has its time
     if format_.startswith("table"):
         raise InvalidArgument("a log cannot be shown as a table", remedy="Use `--format json`, or a plain template.")
     now = SYSTEM_CLOCK.now()
     start, end = parse_since(since, now=now), parse_since(until, now=now)
-    options = LogOptions(follow=follow and not 0 < end <= now, tail=tail, since=start, until=end)
+    options = LogOptions(follow=follow and not 0 < end <= now, tail=tail_count(tail), since=start, until=end)
 
     async def print_until_the_end() -> None:
         with suppress(TimeoutError):  # `until` was reached

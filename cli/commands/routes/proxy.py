@@ -1,116 +1,27 @@
-"""`pyswarm proxy update`, `inspect` and `ca`: the settings of the proxy that serves routes."""
-
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+"""`pyswarm proxy …`, with `inspect` and `ca`: the settings of the proxy that serves routes."""
 
 import click
 
-from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.routes import ProxyInfo, RoutesClient
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
-from pyswarm.cli.commands.shared import echo_objects, echo_warnings, object_format_option
-from pyswarm.cli.flags.types import COUNT, Parsed
-from pyswarm.cli.input_files import read_text
+from pyswarm.cli.commands.shared import echo_objects, object_format_option
+from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.services.routes import acme_email_warnings, proxy_json, proxy_pretty
-from pyswarm.common.values.route_options import parse_network
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.cli.view.services.routes import proxy_json, proxy_pretty
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.routes import PROXY_NAME
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, TaskSpec, images_of
 
-_PORT: Final = Parsed("port", lambda text: int(COUNT.convert(text or "0", None, None)))
-
-_RELOADED_FIELDS: Final = {"trusted_proxies", "accepts_proxy_protocol", "http_port", "https_port", "has_access_log"}
-"""The settings that take effect when HAProxy reloads. Only these are waited for."""
-
-_REPLACING_FIELDS: Final = {"image", "replicas", "constraints", "is_encrypted"}
-"""The settings that may start or stop tasks of the proxy."""
+_LAZY = {
+    "update": Lazy(".routes.proxy_update:update", "Update the proxy's settings, also before the first route."),
+}
 
 
-def _switch(flag: str, field: str, *, help: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return an option that is true without a value, and None if it is absent."""
-    return click.option(
-        flag, field, type=bool, is_flag=False, flag_value="true", default=None, metavar="[true|false]", help=help
-    )
-
-
-@click.group(cls=CommandGroup, help="Manage the proxy that serves routes.")
+@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the proxy that serves routes.")
 def proxy() -> None:
     pass
-
-
-@proxy.command(help="Update the proxy's settings, also before the first route. An empty value restores the default.")
-@click.option(
-    "--replicas", type=COUNT, help="Number of proxies, at most one per node (0 restores the default, up to 3)"
-)
-@click.option(
-    "--constraint", multiple=True, metavar="EXPR", help="Placement constraints; they replace the current ones"
-)
-@click.option("--image", metavar="IMAGE", help="HAProxy image; for a private one, run `pyswarm login --cluster` first")
-@click.option("--no-resolve-image", is_flag=True, help="Do not query the registry to resolve the image digest")
-@_switch("--encrypted", "is_encrypted", help="Encrypt the traffic between the proxy and tasks on other nodes")
-@click.option("--acme-directory", metavar="URL", help="Directory of the ACME server (default: Let's Encrypt)")
-@click.option(
-    "--acme-email",
-    metavar="ADDRESS",
-    help="Contact address for the CA; Let's Encrypt keeps none and sends no expiry mail",
-)
-@click.option("--acme-ca", metavar="FILE", help="CA certificate (PEM) that verifies a private ACME server")
-@click.option(
-    "--dns-provider", metavar="NAME", help="DNS provider for ACME's DNS challenge, such as cloudflare or route53"
-)
-@click.option(
-    "--dns-secret", metavar="SECRET", help="Secret with the DNS provider's credentials, as OPTION=VALUE lines"
-)
-@click.option(
-    "--dns-domain",
-    "dns_domains",
-    multiple=True,
-    metavar="DOMAIN",
-    help="Use the DNS challenge only for these domains and their subdomains; they replace the current ones",
-)
-@click.option(
-    "--trusted-proxies",
-    "trusted",
-    multiple=True,
-    metavar="CIDR,...",
-    help="Addresses of the CDN or load balancer that may report the client's address; they replace the current ones",
-)
-@_switch("--proxy-protocol", "accepts_proxy_protocol", help="Require the PROXY protocol (v1 or v2) of trusted proxies")
-@click.option("--http-port", type=_PORT, help="Published port for HTTP (default: 80)")
-@click.option("--https-port", type=_PORT, help="Published port for HTTPS (default: 443)")
-@_switch("--access-log", "has_access_log", help="Log every request, for `pyswarm route logs`")
-@click.option("-d", "--detach", is_flag=True, help="Exit without waiting for the proxy to load the settings")
-@pass_settings
-def update(
-    settings: Settings,
-    /,
-    constraint: tuple[str, ...],
-    trusted: tuple[str, ...],
-    acme_ca: str | None,
-    no_resolve_image: bool,
-    detach: bool,
-    **flags: Any,
-) -> None:
-    dns_domains = flags.pop("dns_domains")
-    changes = {name: value for name, value in flags.items() if value is not None}
-    if dns_domains:
-        changes["dns_domains"] = tuple(filter(None, dns_domains))
-    if constraint:
-        changes["constraints"] = tuple(filter(None, constraint))
-    if trusted:
-        networks = " ".join(trusted).replace(",", " ").split()
-        changes["trusted_proxies"] = tuple(dict.fromkeys(map(parse_network, networks)))
-    if acme_ca is not None:
-        changes["acme_ca_pem"] = _read_ca(acme_ca) if acme_ca else ""
-    if not changes:
-        raise InvalidArgument("no setting was given", remedy="`pyswarm proxy update --help` lists the settings.")
-    from pyswarm.cli.commands.following import run_and_follow
-
-    command = _update(settings, changes, resolves_image=not no_resolve_image, detach=detach)
-    run_and_follow(command, status_command="pyswarm route ls")
 
 
 @proxy.command(help="Display the proxy's settings: as they were set, and with the defaults filled in.")
@@ -140,39 +51,3 @@ def ca(settings: Settings) -> None:
 async def _read_proxy(settings: Settings) -> ProxyInfo:
     async with connect(settings) as client:
         return await RoutesClient(client.channel).proxy()
-
-
-def _read_ca(file: str) -> str:
-    """Reject private keys, as every viewer can read the setting, and empty files, which would restore the default."""
-    pem = read_text(file)
-    if "PRIVATE KEY-----" in pem or "-----BEGIN CERTIFICATE-----" not in pem:
-        raise InvalidArgument(
-            f"{file} is not a CA certificate", remedy="Give a file with certificates in PEM, and no private key."
-        )
-    return pem
-
-
-async def _update(settings: Settings, changes: Mapping[str, Any], *, resolves_image: bool, detach: bool) -> None:
-    from pyswarm.cli.commands.deployed_routes import wait_for_settings
-    from pyswarm.cli.commands.following import continues_in_background
-
-    async with connect(settings) as client:
-        if resolves_image and changes.get("image"):
-            changes = {**changes, "image": await _pin_image(settings, client, changes["image"])}
-        info = await RoutesClient(client.channel).update_proxy(changes)
-        if changes.keys() & {"acme_email", "acme_directory"}:
-            echo_warnings(acme_email_warnings(info.effective))
-        echo_warnings(info.warnings)
-        click.echo(PROXY_NAME)
-        if changes.keys() & _RELOADED_FIELDS and not detach:
-            with continues_in_background():
-                await wait_for_settings(client, replaces_tasks=bool(changes.keys() & _REPLACING_FIELDS))
-
-
-async def _pin_image(settings: Settings, client: ControlClient, image: str) -> str:
-    from pyswarm.cli.commands.services.image_pinning import pin_images
-
-    spec = ServiceSpec(name=PROXY_NAME, task_template=TaskSpec(container_spec=ContainerSpec(image=image)))
-    (pinned,) = await pin_images(settings, client, [spec])
-    (reference,) = images_of(pinned.task_template)
-    return reference

@@ -15,10 +15,9 @@ from pyswarm.cli.commands.shared import (
     echo_warnings,
     filter_option,
     format_option,
-    log_time_options,
     parse_filters,
-    tail_count,
 )
+from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.route_traffic import TRAFFIC_COLUMNS, task_warnings
 from pyswarm.cli.view.services.routes import (
@@ -35,9 +34,17 @@ from pyswarm.cli.view.services.routes import (
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.values.routes import ROUTE_PROTOCOLS
 
+_LAZY = {
+    "logs": Lazy(
+        ".routes.logs:logs", "Show the requests of all routes, or of a route (HOST/PATH), a host or a service."
+    ),
+}
+
 
 @click.group(
-    cls=CommandGroup, help="Show the routes from host names to services. `--publish HOST:PORT/https` adds one."
+    cls=CommandGroup,
+    lazy=_LAZY,
+    help="Show the routes from host names to services. `--publish HOST:PORT/https` adds one.",
 )
 def route() -> None:
     pass
@@ -74,25 +81,3 @@ def list_routes(settings: Settings, filters: Sequence[str], format_: str, quiet:
     echo_warnings(outage_warnings(reports))
     echo_warnings(filter(None, (*port_warnings(reports), *overview.warnings, overview.proxy_problem)))
     echo_warnings(task_warnings(overview.proxy_tasks, with_traffic=with_traffic))
-
-
-@route.command(
-    "logs",
-    help="Show the requests of all routes, or of a route (HOST/PATH), a host or a service. "
-    "Without `proxy update --access-log`, only requests that got no valid response are logged.",
-)
-@click.option("-f", "--follow", is_flag=True, help="Follow log output")
-@click.option(
-    "-n", "--tail", default="all", metavar="N|all", help="Number of requests to show from the end (default all)"
-)
-@log_time_options
-@format_option
-@click.argument("selector", metavar="[ROUTE|HOST|SERVICE]", default="")
-@pass_settings
-def logs(
-    settings: Settings, follow: bool, tail: str, since: str, until: str, timestamps: bool, format_: str, selector: str
-) -> None:
-    from pyswarm.cli.commands.routes.logs import print_requests  # `route ls` starts faster without streams
-
-    del timestamps  # accepted as in `service logs`; every line has its time
-    print_requests(settings, selector, follow=follow, tail=tail_count(tail), since=since, until=until, format_=format_)

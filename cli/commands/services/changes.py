@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.services.image_pinning import pin_images
@@ -22,11 +23,13 @@ from pyswarm.cli.input_files import read_text
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.settings import Settings
+from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER, RELOADED
 from pyswarm.common.rules.platforms import has_same_images, with_platforms
 from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.common.values.route_options import lost_protection
+from pyswarm.common.values.routes import format_address, route_key
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import NO_OPTIONS
@@ -70,7 +73,11 @@ def update_service(
     )
 
 
-def scale_services(settings: Settings, detach: bool, scales: Sequence[str]) -> None:
+@click.command(cls=Command, help="Scale one or more replicated services.")
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge")
+@click.argument("scales", metavar="SERVICE=REPLICAS...", nargs=-1, required=True)
+@pass_settings
+def scale(settings: Settings, detach: bool, scales: Sequence[str]) -> None:
     counts = parse_scale(scales)
     changes = {name: _scale_to(count) for name, count in counts.items()}
     run_and_follow(
@@ -81,7 +88,12 @@ def scale_services(settings: Settings, detach: bool, scales: Sequence[str]) -> N
     )
 
 
-def roll_back_service(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
+@click.command(cls=Command, help="Revert a service to its previous configuration.")
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
+@click.argument("name", metavar="SERVICE")
+@pass_settings
+def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
     run_and_follow(_roll_back(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm service ps {name}")
 
 
@@ -182,9 +194,6 @@ async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False
 
 
 def _opened_routes(current: ServiceSpec, previous: ServiceSpec) -> list[str]:
-    from pyswarm.common.values.route_options import lost_protection
-    from pyswarm.common.values.routes import format_address, route_key
-
     restored = {route_key(route): route.options for route in previous.endpoint_spec.routes}
     return [
         f"the rollback removes the {' and '.join(keys)} of {format_address(route)}"

@@ -1,19 +1,16 @@
-"""`pyswarm stack …`: the group, `ls`, `ps`, `services` and `rm`. The other commands have their own modules."""
+"""`pyswarm stack …`: the group, `ls`, `ps` and `services`. The other commands have their own modules."""
 
 from collections.abc import Sequence
 
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
-from pyswarm.cli.client.run import run, run_query
+from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.services.ls import echo_services, with_problems_assessed
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.commands.shared import (
-    collect_failures,
-    echo_each_failure,
     echo_list,
-    echo_stderr,
     filter_option,
     format_option,
     no_trunc_option,
@@ -25,7 +22,7 @@ from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services.service_rows import STACK_COLUMNS, stack_rows
-from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.proto.errors import NotFound
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
@@ -33,6 +30,7 @@ _DEPLOY = Lazy(
     ".stacks.deploy:deploy",
     "Deploy or update a stack from Compose files or Kubernetes manifests, and wait for it to converge.",
 )
+_REMOVE = Lazy(".stacks.remove:remove", "Remove one or more stacks.")
 _LAZY = {
     "config": Lazy(
         ".stacks.deploy:config",
@@ -48,6 +46,8 @@ _LAZY = {
         "Revert a stack to its state before the last deploy, and wait for it to converge.",
     ),
     "up": _DEPLOY,
+    "rm": _REMOVE,
+    "down": _REMOVE,
 }
 
 
@@ -109,39 +109,6 @@ def services_of_stack(settings: Settings, filters: Sequence[str], format_: str, 
             return await with_problems_assessed(client, filter_services(await _services(client, name), criteria))
 
     echo_services(run_query(find()), format_=format_, quiet=quiet)
-
-
-@stack.command("rm", help="Remove one or more stacks.")
-@click.option("-d", "--detach/--wait", default=True, show_default=True, help="Do not wait until all tasks have ended")
-@click.argument("names", metavar="STACK...", nargs=-1, required=True)
-@pass_settings
-def remove(settings: Settings, detach: bool, names: Sequence[str]) -> None:
-    from pyswarm.cli.commands.stacks.compose_files import echo_changes
-    from pyswarm.cli.commands.task_waits import wait_until_stopped
-
-    async def remove_all() -> list[SwarmError]:
-        async with connect(settings) as client:
-
-            async def remove_one(name: str) -> None:
-                tasks = [] if detach else [task.id for task in (await client.tasks(stack=name)).tasks]
-                try:
-                    echo_changes(changes := await client.remove_stack(name))
-                    if any((change.kind, change.action) == ("secret", "kept") for change in changes):
-                        echo_stderr(
-                            "The stack's volumes remain, and their data may need the secrets that are kept. "
-                            f"To remove those secrets too, run `pyswarm stack rm {name}` again."
-                        )
-                except NotFound:
-                    # Not an error: a teardown script need not know whether the stack exists.
-                    echo_stderr(f"Nothing found in stack: {name}")
-                await wait_until_stopped(client, tasks, notify=echo_stderr)
-
-            return await collect_failures(names, remove_one)
-
-    echo_each_failure(run(remove_all()))
-
-
-stack.add_command(remove, "down")
 
 
 async def _services(client: ControlClient, stack: str) -> list[ServiceRow]:

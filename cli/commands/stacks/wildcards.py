@@ -6,6 +6,7 @@ Like any other Ingress that cannot be routed, they cause a warning, and the rest
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose import StackFile
 from pyswarm.common.validation.routes import lacks_dns_provider
@@ -17,8 +18,6 @@ from pyswarm.proto.model.spec import ServiceSpec
 async def adapt_wildcards(client: ControlClient, parsed: StackFile) -> StackFile:
     if not _unserved_routes(parsed, ProxySpec()):
         return parsed
-    from pyswarm.cli.client.routes import RoutesClient
-
     unserved = _unserved_routes(parsed, await RoutesClient(client.channel).proxy_spec_if_supported())
     echo_warnings(
         [

@@ -9,6 +9,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.containers.exec import command_argument, exec_config, exec_options
 from pyswarm.cli.commands.containers.task_streams import execute_in_task
 from pyswarm.cli.commands.shared import container_option
+from pyswarm.cli.commands.tasks.exec_all import execute_in_all_tasks
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import InvalidArgument
@@ -49,6 +50,4 @@ def execute(
         return execute_in_task(settings, target, exec_config(command, **flags), keys, container=container)
     if flags["tty"]:
         raise InvalidArgument("several tasks cannot share a terminal", remedy="Remove either -t or --all.")
-    from pyswarm.cli.commands.tasks.exec_all import execute_in_all_tasks
-
     return execute_in_all_tasks(settings, target, exec_config(command, **flags), container=container)

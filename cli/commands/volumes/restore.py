@@ -25,6 +25,7 @@ from pyswarm.cli.commands.volumes.operations import (
 )
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.progress.volume_operation import OperationFollower
+from pyswarm.cli.progress.waiting import RemainingWork, wait_until
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.table import natural_key
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan
@@ -195,8 +196,6 @@ async def _wait_for_unknown_nodes(client: VolumesClient) -> None:
     """Wait for nodes in the unknown state. After a cluster restore, workers get a minute to reconnect before their
     volumes count as lost.
     """
-    from pyswarm.cli.progress.waiting import RemainingWork, wait_until
-
     node_names = {report.volume.node_id: report.node for report in await client.reports()}
 
     async def check() -> RemainingWork | None:

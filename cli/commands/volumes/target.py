@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from functools import partial
-from pathlib import Path
 
 import click
 
@@ -13,7 +12,6 @@ from pyswarm.cli.commands.shared import (
     collect_failures,
     echo_each_failure,
     echo_list,
-    echo_stderr,
     format_option,
     quiet_option,
 )
@@ -31,44 +29,13 @@ _LAZY = {
     "restore": Lazy(
         ".volumes.target_contents:restore", "Restore any volume in a backup target, also one that was removed."
     ),
+    "create": Lazy(".volumes.target_create:create", "Create a backup target, and back up the cluster state to it."),
 }
 
 
 @click.group(cls=CommandGroup, lazy=_LAZY, help="Manage backup targets.")
 def target() -> None:
     pass
-
-
-@target.command(
-    help="Create a backup target, and back up the cluster state to it. URL is s3:HOST/BUCKET, azure:CONTAINER:/, "
-    "or a directory that is mounted on every node."
-)
-@click.option("--credentials", default="", metavar="SECRET", help="Secret with the store's NAME=VALUE variables")
-@click.option(
-    "--key-file",
-    metavar="FILE",
-    required=True,
-    help="Encrypt with the key in this file, which is created (mode 0600) if it does not exist; `-` prompts for it",
-)
-@click.argument("name")
-@click.argument("url")
-@pass_settings
-def create(settings: Settings, credentials: str, key_file: str, name: str, url: str) -> None:
-    from pyswarm.cli.commands.membership.backup import load_or_create_key, prompt_for_key
-    from pyswarm.common.restic.repository import check_target_url
-
-    check_target_url(url)
-    # The key file stays after a failure: the repository may already be encrypted with it.
-    key = prompt_for_key() if key_file == "-" else load_or_create_key(Path(key_file).absolute())
-    run(
-        with_client(
-            connect_backup_targets(settings),
-            lambda client: client.create(name=name, url=url, credentials_secret=credentials, key=key),
-        )
-    )
-    click.echo(name)
-    subject = "the key" if key_file == "-" else key_file
-    echo_stderr(f"Keep a copy of {subject} outside the cluster: the backups cannot be restored without it.")
 
 
 @target.command("ls", help="List backup targets.")

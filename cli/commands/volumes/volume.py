@@ -1,6 +1,6 @@
 """`pyswarm volume …`: the group, and `ls`, `inspect`, `rm` and `prune`.
 
-The other commands are imported when they are used. `ls --nodes` is in ../node_storage.py.
+The other commands are imported when they are used.
 """
 
 import os
@@ -33,6 +33,7 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes
 from pyswarm.common.docker_api.volume_json import FILTERS
 from pyswarm.common.node.kept_volumes import read_kept_volumes
+from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import NotFound, SwarmError
 
@@ -85,18 +86,11 @@ def volume() -> None:
 def list_volumes(
     settings: Settings, cluster: bool, all_nodes: bool, pools: bool, filters: Sequence[str], format_: str, quiet: bool
 ) -> None:
-    if pools:
-        from pyswarm.cli.commands.volumes.cluster import list_pools
+    if pools or all_nodes or cluster:
+        from pyswarm.cli.commands.volumes.cluster_lists import list_cluster_volumes, list_pools, list_volumes_of_nodes
 
-        list_pools(settings, filters, format_=format_, quiet=quiet)
-    elif all_nodes:
-        from pyswarm.cli.commands.node_storage import list_volumes_of_nodes
-
-        list_volumes_of_nodes(settings, filters, format_=format_, quiet=quiet)
-    elif cluster:
-        from pyswarm.cli.commands.volumes.cluster import list_cluster_volumes
-
-        list_cluster_volumes(settings, filters, format_=format_, quiet=quiet)
+        echo = list_pools if pools else list_volumes_of_nodes if all_nodes else list_cluster_volumes
+        echo(settings, filters, format_=format_, quiet=quiet)
     else:
         rows, warnings = run_query(list_volume_rows(settings, parse_filters(filters, FILTERS)))
         echo_list(rows, VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
@@ -154,8 +148,6 @@ def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: boo
 
 
 def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
-    from pyswarm.common.node.required_volumes import RequiredVolumes
-
     if not (service := RequiredVolumes(settings.paths).affected_service(name)):
         return []
     return [

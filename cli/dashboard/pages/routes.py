@@ -9,7 +9,7 @@ from pyswarm.cli.dashboard.pages.components import Column, Content
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.records import ClusterView, Query, RoutesQuery
-from pyswarm.cli.view.services.ports import options_text, route_url, service_and_port
+from pyswarm.cli.view.services.ports import route_url, service_and_port
 from pyswarm.cli.view.services.route_traffic import task_warnings, traffic_row
 from pyswarm.cli.view.services.routes import (
     CertificateState,
@@ -22,6 +22,7 @@ from pyswarm.cli.view.services.routes import (
     expiry_date,
 )
 from pyswarm.common.values.human import ago, human_duration
+from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import format_address, is_wildcard
 from pyswarm.proto.model.routes import CertificateStatus, Route
 
@@ -123,7 +124,7 @@ def _row(report: RouteReport, now: float) -> h.Node:
         certificate_source(report),
         [
             ui.with_code(" ".join(filter(None, (_backend_problem(report), status.detail)))),
-            h.div[options] if (options := options_text(route)) else None,
+            h.div[options] if (options := ", ".join(format_options(route.options))) else None,
         ],
     ]
     return ui.table_row(_COLUMNS, f"{route_url(route)} {route.is_exact_path}", cells)

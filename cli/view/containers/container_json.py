@@ -12,6 +12,7 @@ from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
+from pyswarm.proto.v1.local_pb2 import StandaloneContainer
 
 Json = dict[str, Any]
 
@@ -19,6 +20,11 @@ _LISTS = {
     "Config": ("Env", "Cmd", "Entrypoint"),
     "HostConfig": ("CapAdd", "CapDrop", "GroupAdd", "Dns", "DnsOptions", "DnsSearch", "ExtraHosts", "Ulimits"),
 }
+
+
+def standalone_json(message: pb.Container, record: StandaloneContainer, image: Mapping[str, Any]) -> dict[str, Any]:
+    """A standalone container is shown exactly as Docker's API shows it."""
+    return inspect_json(ContainerView(message, record), image)
 
 
 def container_json(

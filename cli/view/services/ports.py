@@ -35,13 +35,6 @@ def route_destination(route: Route) -> str:
     return route.options.redirect or str(route.target_port)
 
 
-def options_text(route: Route) -> str:
-    """Return `basic-auth=staff, compress`, or "" for a route without options."""
-    from pyswarm.common.values.route_options import format_options
-
-    return ", ".join(format_options(route.options))
-
-
 def service_and_port(service: str, target_port: int) -> str:
     """Return `web:80`, or `web` for a redirect without a target."""
     return f"{service}:{target_port}" if target_port else service

@@ -6,13 +6,14 @@ from typing import Any, Final, Literal, get_args
 from msgspec import Struct
 
 from pyswarm.cli.view.pretty import render_fields
-from pyswarm.cli.view.services.ports import options_text, route_url, service_and_port
+from pyswarm.cli.view.services.ports import route_url, service_and_port
 from pyswarm.cli.view.services.route_traffic import traffic_row
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.human import human_duration
+from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS
 from pyswarm.proto.model.route_traffic import ProxyTaskStatus, RouteTraffic
 from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route, is_lets_encrypt
@@ -174,7 +175,7 @@ def route_row(report: RouteReport, now: float) -> Row:
         "Remedy": certificate_remedy(report, now),
         "PortProblem": report.port_problem.partition("\n")[0],
         "Outage": report.outage,
-        "Options": options_text(route),
+        "Options": ", ".join(format_options(route.options)),
         **traffic_row(report.traffic),
     }
 

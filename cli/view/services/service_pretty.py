@@ -3,7 +3,7 @@
 from msgspec.structs import asdict
 
 from pyswarm.cli.view.pretty import Field, render_fields
-from pyswarm.cli.view.services.ports import options_text, route_destination, route_url
+from pyswarm.cli.view.services.ports import route_destination, route_url
 from pyswarm.cli.view.services.service_rows import job_total, ports_of
 from pyswarm.common.docker_api.cluster.service_json import move_order
 from pyswarm.common.docker_api.times import rfc3339_micros
@@ -15,6 +15,7 @@ from pyswarm.common.specs.generic_resources import as_text
 from pyswarm.common.specs.security_options import security_texts
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.common.values.human import ago
+from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.units import format_bytes, format_duration, format_nano_cpus
 from pyswarm.proto.model.confinement import CDI, Confinement, Tuning
 from pyswarm.proto.model.networks import NetworkReference
@@ -111,7 +112,8 @@ def service_fields(service: Service, *, now: float, replicas: int | None = None)
 def _route_line(route: Route) -> str:
     exact = "  exact path" if route.is_exact_path else ""
     certificate = f"  certificate {route.certificate}" if route.certificate else ""
-    return f"{route_url(route)} -> {route_destination(route)}{exact}{certificate}  {options_text(route)}".rstrip()
+    options = ", ".join(format_options(route.options))
+    return f"{route_url(route)} -> {route_destination(route)}{exact}{certificate}  {options}".rstrip()
 
 
 def _companion(companion: Companion) -> Field:

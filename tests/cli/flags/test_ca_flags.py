@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from lib.pki.imported_cas import make_ca
 
-from pyswarm.cli.flags.ca import new_ca_options, restored_ca_options
+from pyswarm.cli.flags.ca_files import new_ca_options, restored_ca_options
 from pyswarm.common.pki.ca_options import decode_ca
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import ExternalCA, RootCA

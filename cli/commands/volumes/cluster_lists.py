@@ -1,6 +1,6 @@
-"""`volume ls --nodes` and `system df --nodes`: the storage of all nodes, through any manager.
+"""`volume ls --nodes`, `--cluster` and `--pools`, and `system df --nodes`: the cluster's storage, through any manager.
 
-The rows of the nodes that answered are printed first. If any node did not, the command then names it and fails.
+`--nodes` first prints the rows of the nodes that answered. If any node did not, it then names that node and fails.
 Nodes that use Docker Engine never answer, so they are skipped with a warning unless a filter names them.
 """
 
@@ -11,7 +11,9 @@ from pyswarm.cli.client.backup_overview import read_backup_overview
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.node_storage import query_nodes
 from pyswarm.cli.client.run import run
+from pyswarm.cli.client.volumes import VolumesClient
 from pyswarm.cli.commands.shared import echo_each_failure, echo_list, echo_warnings, parse_filters
+from pyswarm.cli.commands.volumes.operations import call
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.node_storage import (
     NODE_TOTALS_COLUMNS,
@@ -22,6 +24,14 @@ from pyswarm.cli.view.node_storage import (
     with_managed_volumes,
 )
 from pyswarm.cli.view.table import natural_key, render_list
+from pyswarm.cli.view.volumes.backup_problems import cluster_volume_problems
+from pyswarm.cli.view.volumes.cluster_volumes import (
+    CLUSTER_VOLUME_COLUMNS,
+    POOL_COLUMNS,
+    cluster_volume_rows,
+    pool_rows,
+    pool_warnings,
+)
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.cli.view.volumes.retained_copies import copy_totals, old_copy_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -31,6 +41,7 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.v1 import node_storage_pb2 as pb
+from pyswarm.proto.v1.volumes_pb2 import PoolStatus
 
 _MAX_CAUSES: Final = 10
 
@@ -112,3 +123,34 @@ def _fail_if_incomplete(results: _Results) -> None:
         remedy="`pyswarm node ls` shows their status and version. `--filter node=NODE` selects nodes.",
     )
     echo_each_failure([*causes, summary])
+
+
+def list_cluster_volumes(settings: Settings, filter_texts: Sequence[str], *, format_: str, quiet: bool) -> None:
+    filters = parse_filters(filter_texts, (*FILTERS, "node", "service"))
+
+    async def read(client: VolumesClient) -> tuple[list[VolumeReport], dict[str, str]]:
+        node_ids = {(await client.control.node(name)).id for name in filters.values("node")}
+        reports = [item for item in await client.reports() if not node_ids or item.volume.node_id in node_ids]
+        nodes = await client.control.nodes() if any(report.operation for report in reports) else ()
+        return reports, {node.id: node_name(node) for node in nodes}
+
+    reports, node_names = call(settings, read)
+    rows = cluster_volume_rows(reports, node_names, filters, now=SYSTEM_CLOCK.now())
+    echo_list(rows, CLUSTER_VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
+    if not (quiet or format_):
+        names = {row["Name"] for row in rows}
+        echo_warnings(f"{item.name}: {item.message}" for item in cluster_volume_problems(reports) if item.name in names)
+        matching = (report for report in reports if report.volume.cluster and report.volume.name in names)
+        echo_warnings(old_copy_warnings(matching, now=SYSTEM_CLOCK.now()))
+
+
+def list_pools(settings: Settings, filter_texts: Sequence[str], *, format_: str, quiet: bool) -> None:
+    filters = parse_filters(filter_texts, ("node",))
+
+    async def read(client: VolumesClient) -> tuple[set[str], list[PoolStatus], list[VolumeReport]]:
+        return {(await client.control.node(name)).id for name in filters.values("node")}, *await client.pools()
+
+    node_ids, pools, reports = call(settings, read)
+    rows = pool_rows([pool for pool in pools if not node_ids or pool.node_id in node_ids], reports)
+    echo_list(rows, POOL_COLUMNS, format_=format_, quiet=quiet, id_key="Node")
+    echo_warnings(pool_warnings(pools, [item for item in reports if not node_ids or item.volume.node_id in node_ids]))

@@ -1,0 +1,70 @@
+"""`pyswarm container logs` and `wait`. Both wait for a task that has not started yet."""
+
+from collections.abc import Sequence
+
+import click
+
+from pyswarm.cli.client.containers import ContainersClient, connect_containers
+from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.containers.pending import find_when_started
+from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
+from pyswarm.cli.commands.shared import (
+    details_option,
+    echo_each_failure,
+    log_time_options,
+    run_for_names,
+    tail_count,
+)
+from pyswarm.cli.flags.since import parse_since
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.v1.types_pb2 import LogLines
+
+
+@click.command(cls=Command, help="Fetch the logs of a container.")
+@click.option("-f", "--follow", is_flag=True, help="Follow log output")
+@click.option(
+    "-n",
+    "--tail",
+    default="all",
+    metavar="N|all",
+    help="Number of lines to show from the end of the logs (default all)",
+)
+@log_time_options
+@details_option
+@click.argument("name", metavar="CONTAINER")
+@pass_settings
+def logs(
+    settings: Settings, follow: bool, tail: str, since: str, until: str, timestamps: bool, details: bool, name: str
+) -> None:
+    lines, now = tail_count(tail), SYSTEM_CLOCK.now()
+    start, end = parse_since(since, now=now), parse_since(until, now=now)
+
+    style = LogStyle(timestamps=timestamps, raw=True, details=details)
+
+    async def print_all() -> None:
+        async with connect_containers(settings) as client:
+            container_id = (await find_when_started(settings, client, name)).id if follow else name
+            async for record in client.logs(container_id, follow=follow, tail=lines, since=start, until=end):
+                single_line = LogLines(timestamp=record.timestamp, stream=record.stream, data=record.data)
+                chunks = record.pieces or [single_line]  # a runtime of an older version sends a line at a time
+                write_chunks((chunk.stream, log_lines(chunk, record.details, "", style)) for chunk in chunks)
+
+    def remote(target: str) -> None:
+        from pyswarm.cli.commands.services.logs import print_logs
+
+        print_logs(settings, target, style, follow=follow, tail=lines, since=start, until=end, until_exit=True)
+
+    on_container_or_task(settings, name, local=lambda: run(print_all()), remote=remote)
+
+
+@click.command(cls=Command, help="Block until one or more containers stop, then print their exit codes.")
+@click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
+@pass_settings
+def wait(settings: Settings, names: Sequence[str]) -> None:
+    async def wait_for(client: ContainersClient, name: str) -> None:
+        click.echo(str(await client.wait((await find_when_started(settings, client, name)).id)))
+
+    echo_each_failure(run_for_names(connect_containers(settings), names, wait_for))

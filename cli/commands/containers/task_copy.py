@@ -1,0 +1,21 @@
+"""Copy files between this machine and a task on any node, through a manager."""
+
+from pyswarm.cli.client.relay import connect_relay
+from pyswarm.cli.client.task_files import TaskFiles
+from pyswarm.cli.commands.containers.copying import Copier, Copy
+from pyswarm.cli.commands.containers.task_streams import run_stream
+from pyswarm.cli.commands.containers.unpack import unpack_untrusted
+from pyswarm.cli.settings import Settings
+
+
+def copy_with_task(settings: Settings, request: Copy, *, container: str = "") -> int:
+    """Copy from or to a task on any node. Return the exit status."""
+
+    async def copy_files() -> int:
+        if not request.is_download:
+            settings.announce_context()
+        async with connect_relay(settings, container=container) as relay:
+            await Copier(TaskFiles(relay), request.container, unpack_untrusted).copy(request)
+        return 0
+
+    return run_stream(copy_files())

@@ -1,0 +1,195 @@
+"""`pyswarm node update`, `promote` and `demote`."""
+
+from collections.abc import Callable, Sequence
+
+import click
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.following import continues_in_background, run_and_follow
+from pyswarm.cli.commands.membership.readdress import close_ports, readdress
+from pyswarm.cli.commands.node_roles import wait_for_roles
+from pyswarm.cli.commands.optimistic_update import update_with_retry
+from pyswarm.cli.commands.shared import (
+    echo_each_failure,
+    echo_stderr,
+    echo_warnings,
+    run_for_each,
+)
+from pyswarm.cli.commands.task_waits import wait_until_drained
+from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
+from pyswarm.cli.flags.values import parse_labels
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
+from pyswarm.common.node.addresses import advertise_address, machine_addresses
+from pyswarm.common.node.manager_ports import split_port_flags
+from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.spec import NodeSpec
+from pyswarm.proto.model.states import Availability, Role
+
+_detach_option = click.option("-d", "--detach", is_flag=True, help="Exit without waiting for the role to take effect")
+
+
+@click.command(cls=Command, help="Update a node's availability, role or labels.")
+@click.option("--availability", type=AVAILABILITY, help="Availability of the node")
+@click.option(
+    "--drain-timeout",
+    type=DURATION,
+    help="How long tasks keep running while their replacements start; 0 stops them immediately (default 5m)",
+)
+@click.option("--wait", is_flag=True, help="With --availability drain: wait until no task is left on the node")
+@click.option("--role", type=ROLE, help="Role of the node")
+@click.option("--label-add", multiple=True, metavar="NAME=VALUE", help="Add or update a node label")
+@click.option("--label-rm", multiple=True, metavar="NAME", help="Remove a node label")
+@click.option(
+    "--advertise-addr",
+    default="",
+    metavar="IP|INTERFACE[:PORT]",
+    help="New address to advertise, or only `:PORT` for a new manager port; only for this machine's own node",
+)
+@click.option(
+    "--raft-port", type=click.IntRange(1, 65535), metavar="PORT", help="New Raft port; only for this machine's own node"
+)
+@click.option("--close-former-ports", is_flag=True, help="Stop serving the ports that this manager had before")
+@click.argument("name", metavar="NODE")
+@pass_settings
+def update(
+    settings: Settings,
+    availability: Availability | None,
+    drain_timeout: float | None,
+    wait: bool,
+    role: Role | None,
+    label_add: Sequence[str],
+    label_rm: Sequence[str],
+    advertise_addr: str,
+    raft_port: int | None,
+    close_former_ports: bool,
+    name: str,
+) -> None:
+    changes_spec = availability or drain_timeout is not None or wait or role or label_add or label_rm
+    if close_former_ports:
+        if changes_spec or advertise_addr or raft_port:
+            raise click.UsageError("--close-former-ports cannot be combined with other flags")
+        run(close_ports(settings, name))
+        click.echo(name)
+        return
+    if advertise_addr or raft_port:
+        if changes_spec:
+            flag = "--advertise-addr" if advertise_addr else "--raft-port"
+            raise click.UsageError(f"{flag} cannot be combined with other flags")
+        host, _, ports = split_port_flags(advertise_addr, "", raft_port, machine_addresses())
+        run(readdress(settings, name, host and advertise_address(host, machine_addresses()), ports))
+        click.echo(name)
+        return
+    added = parse_labels(label_add)
+    if (wait or drain_timeout is not None) and availability is not Availability.DRAIN:
+        raise click.UsageError("--wait and --drain-timeout require --availability drain")
+
+    def apply_options(spec: NodeSpec) -> NodeSpec:
+        if missing := [key for key in label_rm if key not in spec.labels]:
+            existing = ", ".join(spec.labels) or "none"
+            raise NotFound(f"--label-rm {', '.join(missing)}: no such label", remedy=f"Existing labels: {existing}.")
+        remaining = {key: value for key, value in spec.labels.items() if key not in label_rm}
+        return replace(
+            spec,
+            labels={**remaining, **added},
+            availability=spec.availability if availability is None else availability,
+            drain_timeout_seconds=spec.drain_timeout_seconds if drain_timeout is None else drain_timeout,
+            role=spec.role if role is None else role,
+        )
+
+    async def write() -> None:
+        async with connect(settings) as client:
+            connected_id = "" if role is None else (await client.info()).node_id
+            updated_node = await _update_spec(client, name, apply_options)
+            if role is not None:
+                echo_each_failure(list((await _wait_for_role(client, [updated_node], role, connected_id)).values()))
+            if wait:
+                with continues_in_background():
+                    await wait_until_drained(client, updated_node.id, notify=echo_stderr)
+
+    run_and_follow(write(), status_command=f"pyswarm node ps {name}")
+    click.echo(name)
+
+
+@click.command(
+    cls=Command, help="Promote one or more nodes to manager, and wait up to 20 s until they have joined the managers."
+)
+@_detach_option
+@click.argument("names", metavar="NODE...", nargs=-1, required=True)
+@pass_settings
+def promote(settings: Settings, detach: bool, names: Sequence[str]) -> None:
+    _set_role(settings, names, Role.MANAGER, detach=detach)
+
+
+@click.command(
+    cls=Command, help="Demote one or more nodes from manager, and wait up to 20 s until they have left the managers."
+)
+@_detach_option
+@click.argument("names", metavar="NODE...", nargs=-1, required=True)
+@pass_settings
+def demote(settings: Settings, detach: bool, names: Sequence[str]) -> None:
+    _set_role(settings, names, Role.WORKER, detach=detach)
+
+
+def _set_role(settings: Settings, names: Sequence[str], role: Role, *, detach: bool) -> None:
+    async def write() -> None:
+        async with connect(settings) as client:
+
+            async def write_one(name: str) -> tuple[str, Node]:
+                return name, await _update_spec(client, name, lambda spec: replace(spec, role=role))
+
+            connected_id = (await client.info()).node_id
+            ordered = await _connected_manager_last(client, names) if role is Role.WORKER else names
+            written, failures = await run_for_each(ordered, write_one)
+            errors = {} if detach else await _wait_for_role(client, [node for _, node in written], role, connected_id)
+        for name, before in written:
+            if before.id not in errors:
+                click.echo(_role_message(name, before, role))
+        echo_each_failure([*failures, *errors.values()])
+
+    run_and_follow(write(), status_command="pyswarm node ls")
+
+
+async def _wait_for_role(
+    client: ControlClient, nodes: Sequence[Node], role: Role, connected_id: str
+) -> dict[str, SwarmError]:
+    changed = [replace(node, spec=replace(node.spec, role=role)) for node in nodes]
+    demotes_self = role is Role.WORKER and any(node.id == connected_id for node in nodes)
+    with continues_in_background():
+        return await wait_for_roles(client, changed, demotes_self=demotes_self)
+
+
+async def _connected_manager_last(client: ControlClient, names: Sequence[str]) -> Sequence[str]:
+    """Sort the connected manager last: once demoted, it no longer serves requests."""
+    if len(names) < 2:
+        return names
+    connected = await client.node("self")
+    return sorted(names, key=lambda name: name in ("self", connected.id, connected.description.hostname))
+
+
+def _role_message(name: str, before: Node, role: Role) -> str:
+    if before.spec.role is role:
+        return f"Node {name} is already a {role.name.lower()}."
+    if role is Role.MANAGER:
+        return f"Node {name} promoted to a manager in the swarm."
+    return f"Manager {name} demoted in the swarm."
+
+
+async def _update_spec(client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec]) -> Node:
+    """Apply `change` to the node's spec, write it if it differs, and return the node as it was before."""
+
+    async def write(current: Node) -> Node:
+        spec = change(current.spec)
+        if spec != current.spec:
+            # Read first: a demoted manager soon stops answering.
+            tasks = await client.tasks(node_ids=[current.id])
+            nodes = await client.nodes() if tasks.tasks else ()
+            await client.update_node(current, spec)
+            echo_warnings(stranded_service_warnings(current, spec, tasks, nodes))
+        return current
+
+    return await update_with_retry(lambda: client.node(name), write)
