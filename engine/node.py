@@ -53,7 +53,6 @@ class Node:
         self.paths = paths
         self.newest_version = newest_version
         self.execs = Execs()
-        self.buildkit = BuildKitState()
         self._channels: dict[Path, grpc.aio.Channel] = {}
         self._pools: dict[str, ManagerPool] = {}
         """Keyed by this node's id, which differs in each cluster. Has at most one entry."""
@@ -71,6 +70,10 @@ class Node:
     @cached_property
     def builder(self) -> "BuilderAsyncStub":
         return BuilderStub(self.channel(self.paths.runtime_socket))
+
+    @cached_property
+    def buildkit(self) -> BuildKitState:
+        return BuildKitState()
 
     @cached_property
     def local(self) -> "LocalAsyncStub":

@@ -129,6 +129,7 @@ RENAMED: dict[str, dict[str, str]] = {
 """Old and new names, by the current path of a module that calls `serve_old_names`. `Class.old` is an attribute."""
 
 MOVED_NAMES: dict[str, dict[str, str]] = {
+    "pyswarm.cli.client.runtime_summary": {"runtime_version": "pyswarm.cli.client.runtime"},
     "pyswarm.common.rpc.tls": {"raft_ssl_contexts": "pyswarm.common.rpc.raft_tls"},
     "pyswarm.proto.model.objects": {
         "Object": "pyswarm.proto.model.object_union",

@@ -23,7 +23,6 @@ from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
-from pyswarm.common.specs.newer_fields import removes_newer_fields, removes_route_options
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
 from pyswarm.proto.model.health import ServiceHealth
@@ -163,6 +162,8 @@ class ControlClient:
         self, service: Service, spec: ServiceSpec, *, rollback: bool = False, logins: Mapping[str, Login] | None = None
     ) -> Service:
         """Write `spec`, unless the service changed since `service` was read (OutOfSequence)."""
+        from pyswarm.common.specs.newer_fields import removes_newer_fields, removes_route_options
+
         request = pb.UpdateServiceRequest(
             id=service.id,
             version=service.version,

@@ -1,9 +1,14 @@
 """Reject `--host` and contexts for commands that can only act on this machine: its daemons have no TCP listener."""
 
+from typing import TYPE_CHECKING
+
 from pyswarm.cli.settings import Settings
 from pyswarm.common.platforms import require_linux
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.legacy_imports import serve_old_names
+
+if TYPE_CHECKING:
+    from pyswarm.common.node.node_record import NodeRecord
 
 
 def require_local_node(settings: Settings) -> None:
@@ -29,10 +34,8 @@ def require_local_node(settings: Settings) -> None:
 
 def require_own_runtime(settings: Settings) -> None:
     """Raise FailedPrecondition on a node that uses Docker Engine. Call this when the runtime's socket is missing."""
-    from pyswarm.common.node.node_record import read_node_record
-
     try:
-        node = read_node_record(settings.paths.node_file)
+        node = own_node_record(settings)
     except (FailedPrecondition, PermissionError):
         return  # the caller goes on to report that the runtime is not running
     if node is not None and node.engine_address:
@@ -40,6 +43,13 @@ def require_own_runtime(settings: Settings) -> None:
             "this command needs pyswarm's own runtime, and this node uses Docker Engine instead",
             remedy="Use `docker` for this machine's containers, images, volumes and networks.",
         )
+
+
+def own_node_record(settings: Settings) -> "NodeRecord | None":
+    """Return this node's record, or None outside a cluster. Commands need it only after something has failed."""
+    from pyswarm.common.node.node_record import read_node_record
+
+    return read_node_record(settings.paths.node_file)
 
 
 serve_old_names(__name__)

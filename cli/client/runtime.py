@@ -20,7 +20,7 @@ from pyswarm.cli.view.images.local_images import StoredImage, split_reference
 from pyswarm.cli.view.volumes.local_volumes import StoredVolume, stored_volume
 from pyswarm.common.docker_api import image_list
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, SwarmError, Unavailable
 from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1 import runtime_pb2_grpc
 
 CALL_TIMEOUT_SECONDS = 30.0
+_VERSION_TIMEOUT_SECONDS = 3.0
 CHUNK_BYTES = 1 << 20
 
 
@@ -178,6 +179,16 @@ async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncI
                     "this node's runtime is an older version that does not support this operation"
                 ) from error
             raise
+
+
+async def runtime_version(settings: Settings) -> str:
+    """Return the version of this node's runtime, or "" if it does not respond."""
+    try:
+        async with runtime_channel(settings) as channel:
+            stub: runtime_pb2_grpc.RuntimeAsyncStub = service_stub(channel, pb, "Runtime")
+            return (await stub.GetVersion(pb.GetVersionRequest(), timeout=_VERSION_TIMEOUT_SECONDS)).version
+    except SwarmError:
+        return ""
 
 
 async def report_event(settings: Settings, event: pb.ContainerEvent) -> None:

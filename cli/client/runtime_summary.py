@@ -1,19 +1,18 @@
-"""Query this node's runtime for `pyswarm info` and `pyswarm version`.
+"""Query this node's runtime for `pyswarm info`.
 
-Users run both commands when daemons are down, so a runtime that does not respond yields nothing instead of an error.
+Users run it when daemons are down, so a runtime that does not respond yields nothing instead of an error.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.docker_api.info import container_counts, security_options
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
 
 if TYPE_CHECKING:
     from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeAsyncStub
@@ -24,7 +23,8 @@ TIMEOUT_SECONDS = 3.0
 async def runtime_summary(settings: Settings) -> dict[str, Any]:
     """Return the runtime's version, security options and numbers of containers and images, as in `docker info`."""
     try:
-        async with _runtime(settings) as runtime:
+        async with asyncio.timeout(TIMEOUT_SECONDS), runtime_channel(settings) as channel:
+            runtime: RuntimeAsyncStub = service_stub(channel, pb, "Runtime")
             version = await runtime.GetVersion(pb.GetVersionRequest())
             containers = (await runtime.ListContainers(pb.ListContainersRequest())).containers
             images = (await runtime.ListImages(pb.ListImagesRequest())).images
@@ -38,15 +38,4 @@ async def runtime_summary(settings: Settings) -> dict[str, Any]:
     }
 
 
-async def runtime_version(settings: Settings) -> str:
-    try:
-        async with _runtime(settings) as runtime:
-            return (await runtime.GetVersion(pb.GetVersionRequest())).version
-    except (SwarmError, TimeoutError):
-        return ""
-
-
-@asynccontextmanager
-async def _runtime(settings: Settings) -> AsyncIterator["RuntimeAsyncStub"]:
-    async with asyncio.timeout(TIMEOUT_SECONDS), runtime_channel(settings) as channel:
-        yield RuntimeStub(channel)
+serve_old_names(__name__)

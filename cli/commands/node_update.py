@@ -19,8 +19,8 @@ from pyswarm.cli.commands.shared import (
     run_for_each,
 )
 from pyswarm.cli.commands.task_waits import wait_until_drained
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
-from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
 from pyswarm.common.node.addresses import advertise_address, machine_addresses

@@ -14,7 +14,7 @@ from pyswarm.cli.commands.images.build_cache import prune_cache
 from pyswarm.cli.commands.images.prune import remove_images
 from pyswarm.cli.commands.networks.network import remove_unused_networks
 from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, parse_filters, prune_filter_option
-from pyswarm.cli.commands.volumes.volume import remove_volumes, unused_volumes
+from pyswarm.cli.commands.volumes.remove import remove_volumes, unused_volumes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters

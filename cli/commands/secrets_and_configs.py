@@ -10,8 +10,6 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run, run_query
 from pyswarm.cli.command_classes import CommandGroup
-from pyswarm.cli.commands.deployed_routes import echo_routes
-from pyswarm.cli.commands.following import continues_in_background, follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_list,
@@ -24,10 +22,10 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_each,
 )
-from pyswarm.cli.flags.values import parse_labels
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.input_files import read_bytes
+from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.proxy_objects import is_proxy_payload
 from pyswarm.cli.view.services.secrets_and_configs import (
@@ -44,7 +42,7 @@ from pyswarm.common.docker_api.cluster.list_filters import PAYLOAD_FILTERS
 from pyswarm.common.docker_api.cluster.payload_json import payload_json
 from pyswarm.common.validation.secrets_configs import BYTES_MAX, validate_payload
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, route_secret_names
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 
 Find = Callable[[ControlClient, Sequence[str]], Awaitable[Sequence[Payload]]]
 Create = Callable[[ControlClient, str, dict[str, str], bytes, str], Awaitable[Payload]]
@@ -64,7 +62,8 @@ async def _create_config(client: ControlClient, name: str, labels: dict[str, str
 
 
 def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remove: Remove) -> click.Group:
-    group = CommandGroup(kind, help=f"Manage {kind}s.")
+    summary = f"Create a new version of a {kind} from a file, or from standard input (`-`), and update the services."
+    group = CommandGroup(kind, lazy={"rotate": Lazy(f".payload_rotation:{kind}", summary)}, help=f"Manage {kind}s.")
 
     @group.command(help=f"Create a {kind} from a file, or from standard input (`-`).")
     @click.option("-l", "--label", "labels", multiple=True, metavar="NAME=VALUE", help=f"Labels of the {kind}")
@@ -140,39 +139,6 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
         _, failures = run(_for_each_name(settings, names, remove_one))
         echo_each_failure(failures)
 
-    add_version_commands(group, kind)
-    return group
-
-
-async def _for_each_name(
-    settings: Settings, names: Sequence[str], action: Callable[[ControlClient, str], Awaitable[Any]]
-) -> tuple[list[Any], list[SwarmError]]:
-    async with connect(settings) as client:
-        return await run_for_each(names, partial(action, client))
-
-
-def add_version_commands(group: click.Group, kind: str) -> None:
-    @group.command(
-        help=(
-            f"Create a new version of a {kind} from a file, or from standard input (`-`), and update the "
-            "services that use it, each with its own update settings. The file keeps its path in their "
-            "containers."
-        )
-    )
-    @click.option(
-        "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge"
-    )
-    @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
-    @click.argument("name")
-    @click.argument("file", metavar="FILE|-")
-    @pass_settings
-    def rotate(settings: Settings, detach: bool, quiet: bool, name: str, file: str) -> None:
-        data = read_bytes(file, max_bytes=BYTES_MAX[kind])
-        run_and_follow(
-            _rotate(settings, kind, name, data, detach=detach, quiet=quiet),
-            status_command=f"pyswarm {kind} inspect {name}",
-        )
-
     @group.command(help=f"Remove old versions of {kind}s that no service, rollback or task needs.")
     @click.option("-a", "--all", "everything", is_flag=True, help=f"Remove all unused {kind}s, not just old versions")
     @click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
@@ -189,23 +155,14 @@ def add_version_commands(group: click.Group, kind: str) -> None:
         for name in run(remove()):
             click.echo(name)
 
+    return group
 
-async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, detach: bool, quiet: bool) -> None:
+
+async def _for_each_name(
+    settings: Settings, names: Sequence[str], action: Callable[[ControlClient, str], Awaitable[Any]]
+) -> tuple[list[Any], list[SwarmError]]:
     async with connect(settings) as client:
-        services = [] if detach else [row.service for row in await client.services()]
-        goals_by_id = {service.id: await prepare_goal(client, service.id, service.spec.name) for service in services}
-        response = await client.rotate_payload(kind, name, data)
-        if not response.is_new:
-            click.echo(f"{response.name}: the content is unchanged; no new version was created")
-            return
-        click.echo(response.name)
-        goals = [goals_by_id[id] for id in response.service_ids if id in goals_by_id]
-        await follow_unless_detached(client, goals, detach=detach, quiet=quiet)
-        base_name = response.name.rpartition(".")[0]
-        routed = {service.spec.name for service in services if base_name in route_secret_names(service.spec)}
-        if routed and kind == "secret":  # the old passwords work until the proxy has reloaded
-            with continues_in_background():
-                await echo_routes(client, routed, quiet=True)
+        return await run_for_each(names, partial(action, client))
 
 
 secret = _group("secret", SECRET_COLUMNS, ControlClient.secrets, _create_secret, ControlClient.remove_secret)

@@ -6,7 +6,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.progress.volume_moves import VolumeMoves
 from pyswarm.cli.progress.waiting import RemainingWork, WorkInProgress, wait_until
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.services.tasks import task_name
+from pyswarm.cli.view.logs import task_name
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import reported_wait, wait_reason, waits_for_volume_operation

@@ -5,8 +5,8 @@ import platform
 import click
 
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.run import run
-from pyswarm.cli.client.runtime_summary import runtime_version
+from pyswarm.cli.client.run import run_query
+from pyswarm.cli.client.runtime import runtime_version
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_formatted, object_format_option
 from pyswarm.cli.settings import Settings, pass_settings
@@ -25,7 +25,7 @@ def version(settings: Settings, format_: str) -> None:
         "Os": platform.system().lower(),
         "Arch": platform.machine(),
     }
-    server_version, error = run(_server_version(settings))
+    server_version, error = run_query(_server_version(settings))
     versions = {"Client": client, "Server": {"Version": server_version} if server_version else None}
     if format_:
         echo_formatted(format_, versions)

@@ -9,7 +9,7 @@ from pyswarm.cli.dashboard.backend import Backend
 from pyswarm.cli.dashboard.log_lines import LogLine, segments_of
 from pyswarm.cli.dashboard.messages import LogUpdate
 from pyswarm.cli.dashboard.mirror import error_text
-from pyswarm.cli.view.services.tasks import task_name
+from pyswarm.cli.view.logs import task_name
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.log_following import follow_logs

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 import click
 
 from pyswarm.cli.command_classes import Decorator
-from pyswarm.cli.flags.values import parse_labels
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.common.docker_api.cluster_volume_json import merge_options
 from pyswarm.proto.errors import InvalidArgument
 

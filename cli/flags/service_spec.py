@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from pyswarm.cli.flags import service_options
 from pyswarm.cli.flags.health import with_health
 from pyswarm.cli.flags.host_config import with_host_config
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.merge import merged, merged_versions
 from pyswarm.cli.flags.networks import with_networks
 from pyswarm.cli.flags.option_table import Flags, given_fields, with_flags
@@ -15,7 +16,7 @@ from pyswarm.cli.flags.publish import with_published
 from pyswarm.cli.flags.removal import resolve_removals
 from pyswarm.cli.flags.shell_words import words_of
 from pyswarm.cli.flags.update_order import default_update_order, with_default_order
-from pyswarm.cli.flags.values import parse_config, parse_env, parse_labels, parse_mount, parse_preference, parse_secret
+from pyswarm.cli.flags.values import parse_config, parse_env, parse_mount, parse_preference, parse_secret
 from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.generic_resources import parse_reservation

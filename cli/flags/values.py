@@ -45,17 +45,6 @@ _MOUNT_TYPES = {
 }
 
 
-def parse_labels(texts: Iterable[str], *, what: str = "label") -> dict[str, str]:
-    """Return `name=value` texts as a mapping; a name alone has an empty value."""
-    labels = {}
-    for text in texts:
-        name, _, value = text.partition("=")
-        if not name:
-            raise InvalidArgument(f'invalid {what} "{text}"', remedy="Use NAME=VALUE.")
-        labels[name] = value
-    return labels
-
-
 def parse_env(texts: Iterable[str], environment: Mapping[str, str]) -> tuple[str, ...]:
     """Return NAME=value entries. A bare NAME takes its value from `environment`, and is omitted if unset there."""
     values: dict[str, str] = {}

@@ -13,7 +13,6 @@
 `cli/compose` validates the tree and turns it into specs, as it does for any stack file.
 """
 
-from pyswarm.cli.kubernetes.objects import is_manifest
 from pyswarm.cli.kubernetes.translation import Options, Translation, translate
 
-__all__ = ["Options", "Translation", "is_manifest", "translate"]
+__all__ = ["Options", "Translation", "translate"]

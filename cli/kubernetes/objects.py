@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table
+from pyswarm.cli.compose.loader.documents import HELM_PULL_KEYS
 from pyswarm.cli.compose.reader import describe
 from pyswarm.cli.kubernetes.kinds import KINDS, METADATA, WORKLOAD_KINDS
 from pyswarm.cli.kubernetes.reader import Reader, suggestion
@@ -24,8 +25,6 @@ _SKIP = re.compile(r"[A-Za-z0-9]+|[A-Za-z0-9]+/[^/\s]+")
 _ACCESS_KINDS = frozenset({"Role", "ClusterRole", "RoleBinding", "ClusterRoleBinding", "ServiceAccount", "Namespace"})
 """These kinds are checked leniently: Helm charts put them in other namespaces, repeat them, and use `:` in names."""
 _BUILT_IN_GROUPS = frozenset(version.rpartition("/")[0] for kind in KINDS.values() for version in kind.versions)
-_HELM_PULL_KEYS = {"Pulled", "Digest"}
-"""`helm template oci://...` prints these two lines before the manifests."""
 
 
 @dataclass(frozen=True)
@@ -85,17 +84,6 @@ class Manifests:
         return manifest
 
 
-def is_manifest(document: Node) -> bool:
-    """Whether a document is meant as Kubernetes objects rather than as a Compose file."""
-    if isinstance(document, Sequence):
-        return any(map(is_manifest, document.items))
-    if not isinstance(document, Table):
-        return False
-    markers = document.entries.keys() & {"apiVersion", "kind"}
-    is_incomplete = bool(markers) and "services" not in document.entries
-    return len(markers) == 2 or is_incomplete or document.entries.keys() == _HELM_PULL_KEYS
-
-
 def collect(documents: Iterable[Node], *, namespace: str, skips: Iterable[str], report: Report) -> Manifests:
     """Return the objects to translate. Raises InvalidArgument for a malformed namespace or skip."""
     if namespace and not _LABEL.fullmatch(namespace):
@@ -121,7 +109,7 @@ def _manifests(document: Node, report: Report, implied_kind: str, implied_versio
         if not document.is_null:
             report.error(document.location, "", "this text is not a Kubernetes object", "Remove it.")
         return
-    if not document.entries or document.entries.keys() == _HELM_PULL_KEYS:
+    if not document.entries or document.entries.keys() == HELM_PULL_KEYS:
         return
     top = Reader(document, "", "", report)
     kind, version = top.text("kind", implied_kind), top.text("apiVersion", implied_version)

@@ -23,7 +23,7 @@ from pyswarm.common.rules.health import Assessment, assess, exit_cause
 from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem
 from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, STABLE_SECONDS, is_ready
 from pyswarm.common.rules.state_reasons import update_reason
-from pyswarm.common.rules.task_waits import current_update_config, waits_for_volume_operation
+from pyswarm.common.rules.task_waits import current_update_config, task_error, waits_for_volume_operation
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode

@@ -8,10 +8,10 @@ from operator import itemgetter
 from msgspec import Struct
 
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.services.tasks import task_name
 from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
+from pyswarm.proto.model.objects import Task
 from pyswarm.proto.v1.types_pb2 import LogLines
 
 
@@ -52,3 +52,11 @@ def write_chunks(chunks: Iterable[tuple[str, bytes]]) -> None:
         out = sys.stderr.buffer if stream == "stderr" else sys.stdout.buffer
         out.writelines(data for _, data in group)
         out.flush()
+
+
+def task_name(task: Task, task_list: TaskList, *, no_resolve: bool = False) -> str:
+    """Return `<service>.<slot>`, or `<service>.<node id>` for a task of a global service."""
+    service = task_list.services.get(task.service_id)
+    revision = task_list.revisions.get(task.revision_id)
+    name = service.spec.name if service else revision.service_name if revision else ""
+    return f"{task.service_id if no_resolve else name or task.service_id}.{task.slot or task.node_id}"

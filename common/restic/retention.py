@@ -3,10 +3,12 @@
 import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.proto.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from pyswarm.common.restic.output import ResticSnapshot
 
 DEFAULT_KEEP: Final = "daily=7,weekly=4,monthly=6"
 MINIMUM_AGE_SECONDS: Final = 48 * 3600
@@ -33,8 +35,8 @@ def parse_keep(text: str) -> dict[str, int]:
 
 
 def expired_snapshots(
-    backups: Sequence[ResticSnapshot], keep: Mapping[str, int], *, now: float, protected_ids: Collection[str] = ()
-) -> list[ResticSnapshot]:
+    backups: Sequence["ResticSnapshot"], keep: Mapping[str, int], *, now: float, protected_ids: Collection[str] = ()
+) -> list["ResticSnapshot"]:
     """Return the backups, given oldest first, that are neither recent, protected nor kept by a rule.
 
     As in `restic forget`, `daily=7` keeps the newest backup of each of the last seven days (UTC) that have one.

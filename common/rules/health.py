@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.served_ports import PortCheck, PortProblem, describe_unserved, port_problem
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES, STABLE_SECONDS, SlotHealth, assess_slot
-from pyswarm.common.rules.task_waits import wait_reason
+from pyswarm.common.rules.task_waits import task_error, wait_reason
 from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS, FAILURES_MAX, HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import JobStatus, Service, Task
 from pyswarm.proto.model.states import JobState, TaskState, UpdateState

@@ -158,3 +158,11 @@ def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_s
 def _is_held_for_ports(status: TaskStatus) -> bool:
     """Whether the task has passed its checks and waits only for its ports: only then does it report listeners."""
     return status.state is TaskState.STARTING and status.listeners is not None and not status.err
+
+
+def task_error(task: Task) -> str:
+    """Return why a task failed or cannot start, or "" if there is no error."""
+    container = task.status.container_status
+    if task.status.err or container is None or task.state is not TaskState.FAILED:
+        return task.status.err
+    return f"task: non-zero exit ({container.exit_code})" + (": out of memory" if container.oom_killed else "")

@@ -13,16 +13,13 @@ from pyswarm.common.problems import Problem, problems_from, raise_if_any
 from pyswarm.common.restic.retention import parse_keep
 from pyswarm.common.specs.backup_labels import TARGET_LABEL, policy_problems
 from pyswarm.common.specs.volume_options import CLUSTER as CLUSTER
+from pyswarm.common.specs.volume_options import EXISTING_VOLUME, is_existing_cluster_mount
 from pyswarm.common.specs.volume_options import is_cluster_mount as is_cluster_mount
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.common.values.units import format_bytes, parse_bytes, parse_duration
 from pyswarm.common.values.volume_name import is_volume_name
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, VolumeSpec, map_containers, mounts_of
-from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers, mounts_of
 from pyswarm.proto.model.volumes import BackupPolicy
-
-EXISTING_VOLUME: Final = VolumeSpec(CLUSTER, {"external": "true"})
-"""The `volume` of a mount of type `cluster`."""
 
 INSTALL_REMEDY: Final = (
     "Install btrfs-progs on the node and restart its pyswarmd. It also needs btrfs in its kernel, and this version of "
@@ -65,11 +62,6 @@ class ClusterOptions(NamedTuple):
     backup: BackupPolicy
     snapshot_schedule: str
     snapshot_keep: str
-
-
-def is_existing_cluster_mount(mount: Mount) -> bool:
-    """Whether this is a mount of type `cluster`, which neither creates nor configures its volume."""
-    return mount.type is MountType.VOLUME and mount.volume == EXISTING_VOLUME
 
 
 def has_cluster_mount(task: TaskSpec) -> bool:

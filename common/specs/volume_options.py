@@ -11,7 +11,7 @@ from typing import Final
 
 from pyswarm.common.problems import Problem
 from pyswarm.common.template.placeholders import has_placeholder
-from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
+from pyswarm.proto.model.spec import Mount, TaskSpec, VolumeSpec, mounts_of
 from pyswarm.proto.model.states import MountType
 
 LOCAL: Final = "local"
@@ -27,6 +27,9 @@ _WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 _OPTIONS_REMEDY = (
     "Write type=nfs,device=:/path,o=addr=SERVER, type=tmpfs,device=tmpfs or type=none,device=/directory,o=bind."
 )
+
+EXISTING_VOLUME: Final = VolumeSpec(CLUSTER, {"external": "true"})
+"""The `volume` of a mount of type `cluster`."""
 
 
 def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem]:
@@ -91,3 +94,8 @@ def is_node_local_volume(mount: Mount) -> bool:
         return True
     device = mount.volume.options.get("device", "")
     return mount.volume.driver in ("", LOCAL) and (not device or device.startswith("/dev/"))
+
+
+def is_existing_cluster_mount(mount: Mount) -> bool:
+    """Whether this is a mount of type `cluster`, which neither creates nor configures its volume."""
+    return mount.type is MountType.VOLUME and mount.volume == EXISTING_VOLUME

@@ -116,7 +116,9 @@ def test_other_read_only_commands_import_nothing_heavy() -> None:
     assert set(loaded.stdout.split()) & HEAVY == set()
 
 
-@pytest.mark.parametrize("name", ["service", "stack", "network", "container", "image", "builder", "volume"])
+@pytest.mark.parametrize(
+    "name", ["service", "stack", "network", "container", "image", "builder", "volume", "node", "proxy", "route"]
+)
 def test_the_summary_of_a_lazy_command_is_the_first_sentence_of_its_help(name: str) -> None:
     context = click.Context(cli)
     group = cli.get_command(context, name)

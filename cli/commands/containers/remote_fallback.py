@@ -6,11 +6,10 @@ from typing import TypeVar
 import click
 
 from pyswarm.cli.client.containers import NoSuchContainer
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import own_node_record, require_local_node
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.container_lookup import TaskNotHere, may_name_task
-from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import FailedPrecondition
 
 T = TypeVar("T")
@@ -58,5 +57,5 @@ def _service_hint() -> str:
 
 def _can_relay_to(settings: Settings, node_id: str) -> bool:
     """Whether this node is a manager, and `node_id` is another node."""
-    record = read_node_record(settings.paths.node_file)
+    record = own_node_record(settings)
     return record is not None and node_id not in ("", record.node_id) and is_served(settings.paths.manager_socket)

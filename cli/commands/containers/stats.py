@@ -8,10 +8,11 @@ from collections.abc import Mapping, Sequence
 import click
 
 from pyswarm.cli.client.containers import ContainersClient, connect_containers
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.relay import RelayClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
-from pyswarm.cli.commands.containers.task_streams import print_processes
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option
 from pyswarm.cli.output import write_raw
 from pyswarm.cli.settings import Settings, pass_settings
@@ -26,10 +27,13 @@ from pyswarm.cli.view.table import render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1.relay_pb2 import TopTaskResponse
 
 if sys.platform != "win32":
     import pwd
 
+_USER_NAMES = {0: "root"}
+"""Only root is shown by name: this machine's user database does not apply to the UIDs of another node."""
 _INTERVAL_SECONDS = 1.0
 _CLEAR = "\x1b[H\x1b[2J"
 
@@ -115,11 +119,17 @@ def top(settings: Settings, name: str, options: Sequence[str]) -> None:
     def local() -> None:
         click.echo(render_list(top_rows(run(find()), _user_names(), now=SYSTEM_CLOCK.now()), TOP_COLUMNS))
 
-    def remote(target: str) -> None:
-        print_processes(settings, target)
-
-    on_container_or_task(settings, name, local=local, remote=remote)
+    on_container_or_task(settings, name, local=local, remote=lambda task: print_processes(settings, task))
 
 
 def _user_names() -> dict[int, str]:
     return {entry.pw_uid: entry.pw_name for entry in pwd.getpwall()}
+
+
+def print_processes(settings: Settings, target: str, *, container: str = "") -> None:
+    async def list_processes() -> TopTaskResponse:
+        async with connect(settings) as control:
+            return await RelayClient(control.channel, container=container).top(target)
+
+    processes = run(list_processes()).top.processes
+    click.echo(render_list(top_rows(processes, _USER_NAMES, now=SYSTEM_CLOCK.now()), TOP_COLUMNS))

@@ -1,27 +1,20 @@
-"""Reach a task on any node: connect the standard streams to a process in it, or list its processes."""
+"""Connect this command's standard streams to a process in a task on any node."""
 
 import sys
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
 from typing import Any, Final
 
-import click
-
-from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.relay import RelayClient, StreamBroken, connect_relay, describe_task, is_service_target
+from pyswarm.cli.client.relay import StreamBroken, connect_relay, describe_task, is_service_target
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, require_raw_mode, terminal_size
 from pyswarm.cli.commands.containers.stdio_stream import check_attachable, connect_stdio
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.containers.container_stats import TOP_COLUMNS, top_rows
-from pyswarm.cli.view.table import render_list
-from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.detach_keys import DetachKeys
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.proto.v1.relay_pb2 import TopTaskResponse
 
 EXIT_BROKEN_STREAM: Final = 125
 """Docker's status for a failure that is not the command's own."""
@@ -85,16 +78,3 @@ def attach_to_task(
                 )
 
     return run_stream(attach())
-
-
-_USER_NAMES = {0: "root"}
-"""Only root is shown by name: this machine's user database does not apply to the UIDs of another node."""
-
-
-def print_processes(settings: Settings, target: str, *, container: str = "") -> None:
-    async def list_processes() -> TopTaskResponse:
-        async with connect(settings) as control:
-            return await RelayClient(control.channel, container=container).top(target)
-
-    processes = run(list_processes()).top.processes
-    click.echo(render_list(top_rows(processes, _USER_NAMES, now=SYSTEM_CLOCK.now()), TOP_COLUMNS))

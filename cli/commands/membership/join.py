@@ -15,8 +15,8 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_option_set
 from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
-from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.input_files import decode_token, read_bytes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import joined

@@ -13,9 +13,9 @@ from pyswarm.cli.client.networks import connect_networks
 from pyswarm.cli.client.node_networks import LiveContainer, live_containers, until_link
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.networks import split_commas
 from pyswarm.cli.flags.unsupported import unsupported_option
-from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.docker_api.networks import PREDEFINED
 from pyswarm.common.rules.reference_resolution import (

@@ -16,11 +16,11 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, origin_of, write_chunks
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.log_following import follow_logs
 from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.common.rules.log_deduplication import chunks_of
+from pyswarm.common.rules.task_waits import task_error
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.model.states import TaskState

@@ -16,6 +16,7 @@ from pyswarm.cli.commands.stacks.compose_files import environment_with, parse_te
 from pyswarm.cli.compose import StackFile, parse_tree
 from pyswarm.cli.compose.document import Node, Scalar, Table
 from pyswarm.cli.compose.loader import parse_documents
+from pyswarm.cli.compose.loader.documents import is_manifest
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 
@@ -150,8 +151,6 @@ def _manifests_in(name: str, text: str, warnings: list[str]) -> list[Node]:
     """Return all documents of a file if one of them is a manifest, else none."""
     if not _MANIFEST_KEY.search(text):
         return []
-    from pyswarm.cli.kubernetes import is_manifest
-
     file_warnings: list[str] = []
     documents = parse_documents(text, name, file_warnings)
     if not any(is_manifest(doc) or (isinstance(doc, Table) and "kind" in doc.entries) for doc in documents):

@@ -15,8 +15,7 @@ from pyswarm.cli.commands.containers.task_streams import EXIT_BROKEN_STREAM
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
-from pyswarm.cli.view.services.tasks import task_name
+from pyswarm.cli.view.logs import LogStyle, log_lines, task_name, write_chunks
 from pyswarm.cli.view.table import natural_key
 from pyswarm.common.printable import escape_line, escape_text
 from pyswarm.common.rules.container_choice import check_container_name

@@ -3,7 +3,7 @@
 import click
 
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.containers.task_streams import print_processes
+from pyswarm.cli.commands.containers.stats import print_processes
 from pyswarm.cli.commands.shared import container_option
 from pyswarm.cli.settings import Settings, pass_settings
 

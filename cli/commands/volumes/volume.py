@@ -1,20 +1,16 @@
-"""`pyswarm volume …`: the group, and `ls`, `inspect`, `rm` and `prune`.
+"""`pyswarm volume …`: the group, and `ls` and `inspect`.
 
 The other commands are imported when they are used.
 """
 
-import os
-import sys
 from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.client.run import run, run_query
-from pyswarm.cli.client.runtime import connect_runtime, report_event
+from pyswarm.cli.client.run import run_query
 from pyswarm.cli.client.volume_lookup import VolumeLookup, list_volume_rows
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
-    collect_failures,
     echo_each_failure,
     echo_list,
     echo_objects,
@@ -28,14 +24,7 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes.local_volumes import VOLUME_COLUMNS
-from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.docker_api.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes
 from pyswarm.common.docker_api.volume_json import FILTERS
-from pyswarm.common.node.kept_volumes import read_kept_volumes
-from pyswarm.common.node.required_volumes import RequiredVolumes
-from pyswarm.common.printable import escape_line
-from pyswarm.proto.errors import NotFound, SwarmError
 
 _LAZY = {
     "create": Lazy(".volumes.create:create", "Create a volume."),
@@ -56,9 +45,12 @@ _LAZY = {
     "move": Lazy(".volumes.move:move", "Move a volume and its tasks to another node."),
     "cancel": Lazy(".volumes.move:cancel", "Cancel the operation in progress on a volume."),
     "target": Lazy(".volumes.target:target", "Manage backup targets."),
+    "rm": Lazy(".volumes.remove:remove", "Remove one or more volumes and their data."),
+    "prune": Lazy(".volumes.remove:prune", "Remove unused anonymous volumes."),
 }
 
-_cluster_option = click.option(
+
+cluster_option = click.option(
     "--cluster", is_flag=True, help="Select the cluster volume, even if this node has a volume of the same name"
 )
 
@@ -98,7 +90,7 @@ def list_volumes(
 
 
 @volume.command(help="Display detailed information on one or more volumes.")
-@_cluster_option
+@cluster_option
 @click.option("-f", "--format", "format_", default="", metavar="TEMPLATE", help="Format output using a Go template")
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @pass_settings
@@ -106,119 +98,3 @@ def inspect(settings: Settings, cluster: bool, format_: str, names: Sequence[str
     objects, failures = run_query(run_for_each(names, VolumeLookup(settings, only_cluster=cluster).inspect))
     echo_objects(objects, format_)
     echo_each_failure(failures)
-
-
-@volume.command(
-    "rm",
-    help="Remove one or more volumes and their data. A volume that is in use cannot be removed. "
-    "A cluster volume's snapshots and copies are removed with it; its backups stay. Before removing a cluster volume "
-    "that has data, it asks for confirmation at a shell prompt and warns in a script.",
-)
-@_cluster_option
-@click.option("-f", "--force", is_flag=True, help="Do not prompt, and do not fail if a volume does not exist")
-@click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
-@pass_settings
-def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str]) -> None:
-    failures = []
-    for name in names:
-        try:
-            _remove_one(settings, name, only_cluster=cluster, force=force)
-        except SwarmError as error:
-            failures.append(error)
-    echo_each_failure(failures)
-
-
-def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: bool) -> None:
-    """Remove a volume. The confirmation prompt runs outside the event loop, so that Ctrl-C can interrupt it."""
-    try:
-        if notice := run(VolumeLookup(settings, only_cluster=only_cluster).remove(name, has_warned=False)):
-            if force or not _is_run_interactively():
-                echo_warnings([notice])
-            else:
-                click.confirm(f"{escape_line(notice[0].upper() + notice[1:])} Continue?", abort=True, err=True)
-            run(VolumeLookup(settings, only_cluster=True).remove(name, has_warned=True))
-    except NotFound as error:
-        if not force:
-            raise
-        if settings.is_remote:  # a node may still have a local volume of this name
-            echo_warnings([error.message])
-    click.echo(name)
-    if not (only_cluster or settings.is_remote):
-        echo_warnings(_lost_volume_warnings(settings, name))
-
-
-def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
-    if not (service := RequiredVolumes(settings.paths).affected_service(name)):
-        return []
-    return [
-        f"volume {name} had data of service {service}, whose next task will wait for it. `pyswarm why {service}` then "
-        f"lists the ways to get the data back. To start empty, run `pyswarm volume create {name}`."
-    ]
-
-
-def _is_run_interactively() -> bool:
-    """Whether the user typed this command at a shell prompt. Scripts must not be prompted, even on a terminal.
-
-    Only an interactive shell makes a command the leader of a foreground process group in the shell's own session.
-    """
-    if sys.platform == "win32" or not (sys.stdin.isatty() and sys.stderr.isatty()):
-        return False
-    try:
-        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpid() != os.getsid(0)
-    except OSError:  # it is not this process's controlling terminal
-        return False
-
-
-@volume.command(help="Remove unused anonymous volumes. Volumes that hold a service's data are never removed.")
-@click.option("-a", "--all", "with_named", is_flag=True, help="Remove all unused volumes, not just anonymous ones")
-@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
-@click.option(
-    "--filter", "filters", multiple=True, metavar="label=NAME[=VALUE]", help="Only remove volumes with this label"
-)
-@pass_settings
-def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[str]) -> None:
-    criteria = parse_filters(filters, VOLUME_FILTERS)
-    criteria = criteria.with_value("all", "true") if with_named else criteria
-    unused = unused_volumes(settings, criteria)
-    if not unused:
-        hint = "" if criteria.flag("all") else ": named volumes are removed only with -a"
-        click.echo(f"Nothing to remove{hint}.")
-        return
-    if not force:
-        click.confirm(f"This will permanently remove: {', '.join(unused)}. Continue?", abort=True, err=True)
-    echo_each_failure(remove_volumes(settings, unused))
-
-
-def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
-    """Return the names of the volumes to prune, and print why other unused volumes are kept."""
-    service_data = read_kept_volumes(settings.paths.kept_volumes_file)
-
-    async def select() -> VolumeSelection:
-        async with connect_runtime(settings) as runtime:
-            volumes = await runtime.volume_details()
-        return select_volumes(volumes, filters, service_data=service_data, now=SYSTEM_CLOCK.now())
-
-    selection = run(select())
-    for name, reason in selection.spared.items():
-        click.echo(f"{name} is kept: {reason}.", err=True)
-    return selection.removed
-
-
-def remove_volumes(settings: Settings, names: Sequence[str]) -> list[SwarmError]:
-    """Remove the volumes and print their names; return the failures."""
-
-    async def remove_all() -> list[SwarmError]:
-        async with connect_runtime(settings) as runtime:
-            sizes, removed = (await runtime.disk_usage()).volumes, []
-
-            async def remove_one(name: str) -> None:
-                await runtime.remove_volume(name)
-                removed.append(name)
-                click.echo(name)
-
-            failures = await collect_failures(names, remove_one)
-        await report_event(settings, prune_event("volume", sum(sizes.get(name, 0) for name in removed)))
-        return failures
-
-    click.echo("Deleted Volumes:")
-    return run(remove_all())

@@ -7,13 +7,16 @@ last of duplicate keys wins, as in kubectl, because public Helm charts generate 
 import re
 from collections.abc import Mapping
 
-from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.loader.json_text import JsonParser, MalformedJson
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX, too_large
 from pyswarm.cli.compose.loader.yaml_text import YamlParser
 from pyswarm.proto.errors import InvalidStackFile
 
 _JSON_START = re.compile(r'[\s\[]*+\{\s*+"')
+
+HELM_PULL_KEYS = {"Pulled", "Digest"}
+"""`helm template oci://...` prints these two lines before the manifests."""
 
 
 def parse_document(text: str, file: str) -> Table:
@@ -106,3 +109,14 @@ def _check_separated(roots: list[Node], earlier: dict[FilePosition, FilePosition
             kind = root.keys["kind"]
             message = f"duplicate key kind: this document already has an object, on line {earlier[kind].line}"
             raise failure(kind, message, "Put a line with --- between the objects.")
+
+
+def is_manifest(document: Node) -> bool:
+    """Whether a document is meant as Kubernetes objects rather than as a Compose file."""
+    if isinstance(document, Sequence):
+        return any(map(is_manifest, document.items))
+    if not isinstance(document, Table):
+        return False
+    markers = document.entries.keys() & {"apiVersion", "kind"}
+    is_incomplete = bool(markers) and "services" not in document.entries
+    return len(markers) == 2 or is_incomplete or document.entries.keys() == HELM_PULL_KEYS

@@ -15,7 +15,7 @@ from pyswarm.cli.dashboard.pages.urls import Request, node_url, task_url, termin
 from pyswarm.cli.dashboard.pages.usage import latest, usage_cells
 from pyswarm.cli.dashboard.records import PAGE_ROWS, ClusterView, Query, TaskPage, TasksQuery, Usage, UsageQuery
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.services.tasks import task_name
+from pyswarm.cli.view.logs import task_name
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState

@@ -5,10 +5,10 @@ from typing import Any, Final
 
 import click
 
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.option_table import Option
 from pyswarm.cli.flags.types import BYTES, COUNT, CPUS, DURATION, INT, SWAP
 from pyswarm.cli.flags.unsupported import unsupported_option
-from pyswarm.cli.flags.values import parse_labels
 from pyswarm.common.docker_api.times import nanoseconds
 
 Json = dict[str, Any]

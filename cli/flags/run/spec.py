@@ -8,10 +8,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.env_file import parse_env_file
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.option_table import Flags
 from pyswarm.cli.flags.run.networks import network_fields, port_fields
 from pyswarm.cli.flags.run.options import CREATE_OPTIONS, LIMITS, Json, body_fields
-from pyswarm.cli.flags.values import parse_env, parse_labels, parse_mount
+from pyswarm.cli.flags.values import parse_env, parse_mount
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.field_tables import ULIMIT, to_json
 from pyswarm.common.docker_api.host_config_fields import DEVICE, DEVICE_REQUEST

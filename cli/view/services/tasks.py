@@ -1,13 +1,10 @@
 """Rows for `service ps`, `node ps` and `stack ps`: each slot's newest task, followed by its history."""
 
 from pyswarm.cli.records import TaskList
+from pyswarm.cli.view.logs import task_name
 from pyswarm.cli.view.services.ports import ports_text
 from pyswarm.cli.view.table import SHORT_ID, Row, column, natural_key
-from pyswarm.common.docker_api.cluster.list_filters import check_filter_values
-from pyswarm.common.docker_api.cluster.task_filters import task_matches
-from pyswarm.common.docker_api.cluster.task_json import task_error
-from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
+from pyswarm.common.rules.task_waits import is_retrying, task_error, update_wait_reason, wait_reason
 from pyswarm.common.values.human import ago
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import with_host_ports
@@ -45,14 +42,6 @@ def task_rows(task_list: TaskList, *, now: float, no_trunc: bool = False, no_res
         rows.append(row)
         previous = name
     return rows
-
-
-def task_name(task: Task, task_list: TaskList, *, no_resolve: bool = False) -> str:
-    """Return `<service>.<slot>`, or `<service>.<node id>` for a task of a global service."""
-    service = task_list.services.get(task.service_id)
-    revision = task_list.revisions.get(task.revision_id)
-    name = service.spec.name if service else revision.service_name if revision else ""
-    return f"{task.service_id if no_resolve else name or task.service_id}.{task.slot or task.node_id}"
 
 
 def state_name(state: TaskState) -> str:
@@ -100,18 +89,3 @@ def _host_ports(task: Task, task_list: TaskList) -> str:
         return ""
     ports = with_host_ports(revision.ports, task.status.host_ports)
     return ports_text([port for port in ports if port.publish_mode is PublishMode.HOST])
-
-
-def filter_tasks(tasks: TaskList, filters: Filters) -> TaskList:
-    """Return the list with the tasks that match. Raises InvalidArgument for an unknown desired state."""
-    check_filter_values(filters)
-    matching = tuple(task for task in tasks.tasks if _task_matches(task, tasks, filters))
-    return TaskList(matching, tasks.revisions, tasks.nodes, tasks.services)
-
-
-def _task_matches(task: Task, tasks: TaskList, filters: Filters) -> bool:
-    service, revision = tasks.services.get(task.service_id), tasks.revisions.get(task.revision_id)
-    node = tasks.nodes.get(task.node_id)
-    node_names = (node.description.hostname, node.spec.name) if node is not None else ()
-    is_on_node = filters.exact("node", *node_names) or filters.prefix("node", task.node_id)
-    return is_on_node and task_matches(task, service, revision, filters, has_equivalent_spec=False, node=node)

@@ -6,9 +6,9 @@ from pyswarm.common.docker_api.cluster.meta_json import Json, meta_json, without
 from pyswarm.common.docker_api.cluster.network_json import stored_network_json, with_prefix
 from pyswarm.common.docker_api.cluster.template_json import template_json
 from pyswarm.common.docker_api.times import rfc3339_micros
+from pyswarm.common.rules.task_waits import task_error
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference, NetworkSpec
 from pyswarm.proto.model.objects import Network, Revision, Task
-from pyswarm.proto.model.states import TaskState
 
 
 def task_json(
@@ -52,11 +52,3 @@ def _attachment(use: NetworkReference, address: str, networks: Mapping[str, Netw
         "Network": {**meta_json(network), **stored_network_json(network)},
         "Addresses": list(with_prefix(address, network)),
     }
-
-
-def task_error(task: Task) -> str:
-    """Return why a task failed or cannot start, or "" if there is no error."""
-    container = task.status.container_status
-    if task.status.err or container is None or task.state is not TaskState.FAILED:
-        return task.status.err
-    return f"task: non-zero exit ({container.exit_code})" + (": out of memory" if container.oom_killed else "")

@@ -18,7 +18,7 @@ from lib.kubernetes_objects import (
 from lib.manifests import parse_manifests
 
 from pyswarm.cli.compose.loader import parse_documents
-from pyswarm.cli.kubernetes import is_manifest
+from pyswarm.cli.compose.loader.documents import is_manifest
 from pyswarm.cli.kubernetes.reader import parse_integer, parse_quantity
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 

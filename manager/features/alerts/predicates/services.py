@@ -19,6 +19,7 @@ from pyswarm.common.alerts.catalogue import (
 )
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.health import Assessment, last_ended_run
+from pyswarm.common.rules.task_waits import task_error
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids

@@ -20,9 +20,8 @@ from pyswarm.common.specs.cluster_volumes import (
     differing_group_options,
     has_cluster_mount,
     is_cluster_mount,
-    is_existing_cluster_mount,
 )
-from pyswarm.common.specs.volume_options import is_node_local_volume
+from pyswarm.common.specs.volume_options import is_existing_cluster_mount, is_node_local_volume
 from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.core.hooks import ResourceStep

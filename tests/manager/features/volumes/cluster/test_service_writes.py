@@ -6,7 +6,7 @@ from lib.features import apply_stack
 from lib.volume_world import LOCAL, NFS, mounting
 from msgspec.structs import replace
 
-from pyswarm.common.specs.cluster_volumes import EXISTING_VOLUME
+from pyswarm.common.specs.volume_options import EXISTING_VOLUME
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.rights import Rights

@@ -1,0 +1,60 @@
+"""`pyswarm secret rotate` and `config rotate`: make a new version, and wait for the services that use it."""
+
+import click
+
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.deployed_routes import echo_routes
+from pyswarm.cli.commands.following import continues_in_background, follow_unless_detached, run_and_follow
+from pyswarm.cli.input_files import read_bytes
+from pyswarm.cli.progress.follow import prepare_goal
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.validation.secrets_configs import BYTES_MAX
+from pyswarm.proto.model.spec import route_secret_names
+
+
+def _rotate_command(kind: str) -> click.Command:
+    @click.command(
+        cls=Command,
+        help=(
+            f"Create a new version of a {kind} from a file, or from standard input (`-`), and update the "
+            "services that use it, each with its own update settings. The file keeps its path in their "
+            "containers."
+        ),
+    )
+    @click.option(
+        "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge"
+    )
+    @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
+    @click.argument("name")
+    @click.argument("file", metavar="FILE|-")
+    @pass_settings
+    def rotate(settings: Settings, detach: bool, quiet: bool, name: str, file: str) -> None:
+        data = read_bytes(file, max_bytes=BYTES_MAX[kind])
+        run_and_follow(
+            _rotate(settings, kind, name, data, detach=detach, quiet=quiet),
+            status_command=f"pyswarm {kind} inspect {name}",
+        )
+
+    return rotate
+
+
+async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, detach: bool, quiet: bool) -> None:
+    async with connect(settings) as client:
+        services = [] if detach else [row.service for row in await client.services()]
+        goals_by_id = {service.id: await prepare_goal(client, service.id, service.spec.name) for service in services}
+        response = await client.rotate_payload(kind, name, data)
+        if not response.is_new:
+            click.echo(f"{response.name}: the content is unchanged; no new version was created")
+            return
+        click.echo(response.name)
+        goals = [goals_by_id[id] for id in response.service_ids if id in goals_by_id]
+        await follow_unless_detached(client, goals, detach=detach, quiet=quiet)
+        base_name = response.name.rpartition(".")[0]
+        routed = {service.spec.name for service in services if base_name in route_secret_names(service.spec)}
+        if routed and kind == "secret":  # the old passwords work until the proxy has reloaded
+            with continues_in_background():
+                await echo_routes(client, routed, quiet=True)
+
+
+secret, config = _rotate_command("secret"), _rotate_command("config")
