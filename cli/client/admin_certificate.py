@@ -20,8 +20,8 @@ from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 async def open_host_channel(settings: Settings) -> Any:
     """Open a channel to the manager that `--host` names."""
-    credentials = channel_credentials(await administrator_certificates(settings))
-    return open_channel(with_port(settings.host), credentials)
+    certificates = await administrator_certificates(settings)
+    return open_channel(with_port(settings.host), channel_credentials(certificates))
 
 
 async def administrator_certificates(settings: Settings) -> Source:
