@@ -13,7 +13,7 @@ from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.failures import RepositoryMissing, WrongPassword
 from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.common.restic.repository import CLUSTER_REPOSITORY, Repository, check_credentials, repository_password
-from pyswarm.common.restic.retention import DEFAULT_KEEP, parse_keep
+from pyswarm.common.values.keep_policy import DEFAULT_KEEP, parse_keep
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
 BACKUP_FILE: Final = "cluster-backup"

@@ -1,42 +1,20 @@
-"""Parse a retention policy, and decide which backups have expired under it (pure)."""
+"""Decide which backups have expired under a retention policy (pure)."""
 
-import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.common.restic.output import ResticSnapshot
 
-if TYPE_CHECKING:
-    from pyswarm.common.restic.output import ResticSnapshot
-
-DEFAULT_KEEP: Final = "daily=7,weekly=4,monthly=6"
 MINIMUM_AGE_SECONDS: Final = 48 * 3600
 """Younger backups never expire. Otherwise the first backup after a mistake would replace the last good one."""
 
 _PERIOD_FORMATS: Final = {"hourly": "%F %H", "daily": "%F", "weekly": "%G %V", "monthly": "%Y %m", "yearly": "%Y"}
-_RULE: Final = re.compile(r"(last|hourly|daily|weekly|monthly|yearly)=([0-9]{1,6})")
-_REMEDY: Final = f"Write counts for last, hourly, daily, weekly, monthly or yearly, such as {DEFAULT_KEEP}."
-
-
-def parse_keep(text: str) -> dict[str, int]:
-    """Return the count of each rule in a policy such as `daily=7,weekly=4`. Raises InvalidArgument."""
-    keep: dict[str, int] = {}
-    for part in text.split(","):
-        rule = _RULE.fullmatch(part.strip())
-        if rule is None:
-            raise InvalidArgument(f'invalid retention rule "{part.strip()}"', remedy=_REMEDY)
-        if rule[1] in keep:
-            raise InvalidArgument(f'the retention policy names "{rule[1]}" twice', remedy=_REMEDY)
-        keep[rule[1]] = int(rule[2])
-    if not any(keep.values()):
-        raise InvalidArgument("the retention policy keeps no backup", remedy=_REMEDY)
-    return keep
 
 
 def expired_snapshots(
-    backups: Sequence["ResticSnapshot"], keep: Mapping[str, int], *, now: float, protected_ids: Collection[str] = ()
-) -> list["ResticSnapshot"]:
+    backups: Sequence[ResticSnapshot], keep: Mapping[str, int], *, now: float, protected_ids: Collection[str] = ()
+) -> list[ResticSnapshot]:
     """Return the backups, given oldest first, that are neither recent, protected nor kept by a rule.
 
     As in `restic forget`, `daily=7` keeps the newest backup of each of the last seven days (UTC) that have one.

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from pyswarm.common.problems import Problem, problems_from
-from pyswarm.common.restic.retention import parse_keep
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.values.cron import check_schedule
+from pyswarm.common.values.keep_policy import parse_keep
 from pyswarm.proto.model.spec import CronSchedule, Mount, TaskSpec, mounts_of
 from pyswarm.proto.model.volumes import BackupPolicy
 

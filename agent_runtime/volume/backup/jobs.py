@@ -32,7 +32,7 @@ from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.commands import BackupPass
 from pyswarm.common.restic.output import BackupMessage, ResticSnapshot, protected_ids
 from pyswarm.common.restic.repository import Repository
-from pyswarm.common.restic.retention import parse_keep
+from pyswarm.common.values.keep_policy import parse_keep
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from pyswarm.common.restic.repository import parse_credentials, repository_password, volume_repository
-from pyswarm.common.restic.retention import DEFAULT_KEEP
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
+from pyswarm.common.values.keep_policy import DEFAULT_KEEP
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.volumes.cluster_state import is_cluster_operation
 from pyswarm.manager.features.volumes.cluster.jobs import (

@@ -8,7 +8,8 @@ from pyswarm.common.restic import commands
 from pyswarm.common.restic.failures import RepositoryMissing, explain_failure, is_permanent_failure
 from pyswarm.common.restic.output import ResticSnapshot, parse_error_line
 from pyswarm.common.restic.repository import Repository, check_target_url, parse_credentials
-from pyswarm.common.restic.retention import expired_snapshots, parse_keep
+from pyswarm.common.restic.retention import expired_snapshots
+from pyswarm.common.values.keep_policy import parse_keep
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 S3 = Repository("s3:h/bucket", "cluster", "hunter1", {"AWS_ACCESS_KEY_ID": "ID", "AWS_SECRET_ACCESS_KEY": "hunter2"})

@@ -7,7 +7,8 @@ from datetime import UTC, datetime
 import pytest
 
 from pyswarm.common.restic.output import ResticSnapshot
-from pyswarm.common.restic.retention import DEFAULT_KEEP, expired_snapshots, parse_keep
+from pyswarm.common.restic.retention import expired_snapshots
+from pyswarm.common.values.keep_policy import DEFAULT_KEEP, parse_keep
 
 HOUR, DAY = 3600, 86_400
 START = datetime(2026, 12, 1, tzinfo=UTC).timestamp()
