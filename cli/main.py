@@ -9,9 +9,8 @@ import click
 
 from pyswarm.cli.failure import EXIT_INTERRUPTED, explain
 from pyswarm.cli.lazy_group import Lazy, LazyGroup
-from pyswarm.cli.output import escaped_streams
+from pyswarm.cli.output import escaped_streams, flush_or_discard_output, prepare
 from pyswarm.cli.settings import select_settings
-from pyswarm.cli.standard_streams import flush_or_discard_output, prepare
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.version import VERSION
 

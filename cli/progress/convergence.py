@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, unchecked_warning, watched_until
 from pyswarm.cli.view.table import natural_key
-from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.health import Assessment, assess, exit_cause
 from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem
 from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, STABLE_SECONDS, is_ready

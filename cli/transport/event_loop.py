@@ -9,7 +9,7 @@ from contextvars import Context
 from types import FrameType
 from typing import Any, TypeVar, TypeVarTuple
 
-from pyswarm.cli.standard_streams import discard_output
+from pyswarm.cli.output import discard_output
 from pyswarm.common.exception_groups import first_error
 from pyswarm.common.timeouts import repair_timeouts
 

@@ -13,7 +13,6 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.served_ports import PortCheck, PortProblem, describe_unserved, port_problem
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES, STABLE_SECONDS, SlotHealth, assess_slot
 from pyswarm.common.rules.task_waits import task_error, wait_reason

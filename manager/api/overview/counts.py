@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.health import Assessment, exit_cause
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.manager.api.access.rights import Rights

@@ -17,7 +17,6 @@ from pyswarm.common.alerts.catalogue import (
     Subject,
     new_alert,
 )
-from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.health import Assessment, last_ended_run
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.manager.core.health.assessor import Assessor
