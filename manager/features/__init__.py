@@ -1,1 +1,1 @@
-"""What pyswarm adds to the core, one folder each: routes, volumes, reboots, alerts and so on."""
+"""What pyswarm adds to the core, one folder each. Its `feature.py` says what it adds, and catalogue.py lists them."""

@@ -27,4 +27,5 @@ def with_autoscaling_facts(
     if scale is not None and scale.reason:
         facts.append(f"last scaled at {utc_time(scale.updated_at)}, {change_text(scale)}")
     facts += (f"autoscaler: {fact}" for fact in status.facts)
-    return replace(explanation, facts=(*explanation.facts, *facts), remedies=(*explanation.remedies, *status.remedies))
+    health, *others = explanation.facts
+    return replace(explanation, facts=(health, *facts, *others), remedies=(*explanation.remedies, *status.remedies))

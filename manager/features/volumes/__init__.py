@@ -1,1 +1,1 @@
-"""Backups, restores and moves of `local` volumes: the managers' decisions, and the loop that commits them."""
+"""Backups, restores and moves of volumes, and cluster volumes: the decisions, and the loop that commits them."""

@@ -19,6 +19,7 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.servicer import DispatcherServicer
+from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -62,6 +63,7 @@ class Leader:
         self.writer = Writer(self.consensus, self.store, clock=LoopClock(), entropy=self.entropy)
         self.edge: Dispatcher | None = None
         self.servicer = DispatcherServicer(lambda: self.edge)
+        self.failure_log: FailureLog = StrictFailureLog()
         self._group = group
         self._running: list[asyncio.Task[None]] = []
 
@@ -77,7 +79,7 @@ class Leader:
         self.edge = Dispatcher(
             store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy, hooks=FEATURES
         )
-        self._running.append(self._group.create_task(self.edge.run(StrictFailureLog())))
+        self._running.append(self._group.create_task(self.edge.run(self.failure_log)))
         await asyncio.sleep(0)
 
     async def restore(self, version: int, chunks: Iterable[bytes]) -> None:

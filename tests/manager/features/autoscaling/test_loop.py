@@ -102,9 +102,9 @@ def test_the_loop_scales_a_service_and_why_shows_the_arithmetic() -> None:
             why = explain(leader.store.view, "web", commits)
             why = with_autoscaling_facts(leader.store.view, why, leader.autoscaler.statuses)
             assert why.state == "2 of 5 tasks run"
-            assert why.facts[0] == "autoscaled: min=2,max=6,cpu=0.5,scale_down_after=5m"
-            assert why.facts[1].endswith(", 2 → 5: CPU 2.05 cores, target 0.5 each")
-            assert why.facts[2] == "autoscaler: CPU 0.82 cores, target 0.5 each: needs 5 replicas"
+            assert why.facts[1] == "autoscaled: min=2,max=6,cpu=0.5,scale_down_after=5m"
+            assert why.facts[2].endswith(", 2 → 5: CPU 2.05 cores, target 0.5 each")
+            assert why.facts[3] == "autoscaler: CPU 0.82 cores, target 0.5 each: needs 5 replicas"
             assert "autoscaled 2 → 5: CPU 2.05 cores, target 0.5 each" in [step.what for step in why.steps]
 
     run(main)

@@ -3,12 +3,14 @@
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
-from lib.builders import a_cluster, a_node
-from lib.scale.sessions import Leader, leader_of, time_passes
+import pytest
+from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.scale.sessions import Leader, LoopClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
+from pyswarm.manager.core.leader.failures import RETRY_FAILED_SECONDS, FailureLog
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.objects import Node, Secret
 from pyswarm.proto.model.spec import SecretSpec
@@ -35,12 +37,14 @@ TARGET = BackupTarget("offsite", url="s3:store.test/bucket", credentials_secret=
 
 class Agent:
     def __init__(self) -> None:
+        self.task_ids: set[str] = set()
         self.items: dict[str, dict[str, Any]] = {"volume_job": {}, "volume": {}}
         self.digests: dict[str, int] = {}
 
     def hear(self, message: pb.AssignmentsMessage) -> None:
         update = read_assignments(message)
         self.digests.update(message.digests)
+        self.task_ids.update(task.id for task in update.tasks)
         for kind, items in self.items.items():
             items.update(update.needs[kind])
         for kind, id in update.withdrawn:
@@ -124,3 +128,25 @@ async def test_a_node_without_the_feature_gets_no_job():
     async with a_leader() as leader:
         await leader.write(VOLUME, replace(MOVE, destination_node_id="old"))
         assert (await connected(leader, "old")).jobs == []
+
+
+@on_a_virtual_clock
+async def test_a_node_whose_jobs_cannot_be_planned_keeps_them_and_gets_its_tasks(monkeypatch: pytest.MonkeyPatch):
+    def fail(*_: object) -> None:
+        raise KeyError("a bug")
+
+    async with a_leader() as leader:
+        leader.failure_log = FailureLog(LoopClock())
+        await leader.write(VOLUME, MOVE)
+        source = await connected(leader, "n1")
+        web = a_service("web")
+        with monkeypatch.context() as patch:
+            patch.setattr("pyswarm.manager.features.volumes.jobs.jobs_on", fail)
+            await leader.write(web, a_revision(web), a_task("t", service=web, node="n1"))
+            await leader.write(replace(MOVE, phase=OperationPhase.SUCCEEDED))
+            await time_passes()
+            assert ([job.action for job in source.jobs], source.task_ids) == ([VolumeJob.SERVE], {"t"})
+            (failure,) = leader.failure_log.current(leader.store.view)
+            assert (failure.feature, failure.work.id) == ("volumes", "n1")
+        await time_passes(RETRY_FAILED_SECONDS + 1)
+        assert (source.jobs, leader.failure_log.current(leader.store.view)) == ([], [])
