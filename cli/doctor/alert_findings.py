@@ -15,7 +15,7 @@ _RULES_BY_CHECK: Final[Mapping[str, tuple[str, ...]]] = {
         "ClusterBackupFailed",
         "BackupTargetPaused",
     ),
-    "routes": ("ProxyDown", "ProxyOutdated", "RouteCertificateFailed", "RouteCertificateExpiring"),
+    "routes": ("ProxyDown", "ProxyOutdated", "RouteDown", "RouteCertificateFailed", "RouteCertificateExpiring"),
     "floating": ("FloatingAddressFailed",),
     "services": ("PortNotServed",),
     "alerts": ("DetectionIncomplete",),

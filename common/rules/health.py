@@ -30,7 +30,7 @@ _AGE: Final = attrgetter("attempt", "created_at", "id")
 
 _SLOT_MESSAGES: Final[Mapping[HealthReason, str]] = {
     HealthReason.KEEPS_EXITING: "exiting soon after each start",
-    HealthReason.GIVEN_UP: "ended and not restarted",
+    HealthReason.GIVEN_UP: "not restarted",
     HealthReason.UPDATE_PAUSED: "waiting for a paused update",
     HealthReason.UNSCHEDULABLE: "without a suitable node",
     HealthReason.START_OVERDUE: "overdue to start",

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from msgspec import Struct
 
+from pyswarm.common.rules.slot_health import is_ready
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState
 
@@ -29,7 +30,7 @@ class Slot(Struct, frozen=True):
     @property
     def is_ready(self) -> bool:
         """Whether a task runs and passes its readiness check."""
-        return self.is_running and any(t.state is TaskState.RUNNING and not t.status.is_shut for t in self.live)
+        return self.is_running and any(map(is_ready, self.live))
 
     @property
     def is_kept(self) -> bool:

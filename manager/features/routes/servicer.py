@@ -126,7 +126,7 @@ def _route_list(
 ) -> pb.ListRoutesResponse:
     routes = with_shared_certificates(snapshot, [r for r in all_routes(snapshot) if rights.can_see(r.service)])
     with rights.masking_errors():
-        response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot)) if routes else "")
+        response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot, now=now)) if routes else "")
     response.reload_seconds = reload_seconds(snapshot, now=now) if routes else 0.0
     for report in reports:
         response.proxy_tasks.append(

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.values.routes import format_address, format_route
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.api.explain.restarts import utc_time
+from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.references.proxy_network import backend_address, has_routes
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
@@ -32,7 +33,7 @@ _RELOAD_SECONDS: Final = 3.0
 _REMEDY: Final = f"See `pyswarm why {PROXY_NAME}`; `pyswarm proxy update` changes its image and constraints."
 
 
-def proxy_problem(snapshot: Snapshot) -> str:
+def proxy_problem(snapshot: Snapshot, *, now: float) -> str:
     """Return why the proxy does not serve the routes as configured, with any remedy on a second line, or ""."""
     if not has_routes(snapshot):
         return ""
@@ -43,14 +44,14 @@ def proxy_problem(snapshot: Snapshot) -> str:
         except AlreadyExists as error:
             return f"{error.message}\n{error.remedy}"
         return "the proxy is being created"
+    assessment = Assessor(snapshot, now=now).assess(service)
+    health = assessment.health
     if snapshot.running_of_service(service.id):
         is_paused = service.update_status.state is UpdateState.PAUSED
         return f"the proxy's update is paused: {service.update_status.message}\n{_REMEDY}" if is_paused else ""
-    failing = [task for task in snapshot.tasks_of_service(service.id) if task.status.err]
-    if not failing:
+    if not health.is_problem and not any(slot.task.status.err for slot in assessment.slots):
         return "the proxy is starting"
-    cause = max(failing, key=lambda task: task.created_at).status.err
-    return f"no task of the proxy is running: {cause}\n{_REMEDY}"
+    return f"no task of the proxy is running: {health.cause or health.message}\n{_REMEDY}"
 
 
 def pending_routes(snapshot: Snapshot, routes: Sequence[tuple[ServiceRoute, CertificateStatus | None]]) -> set[Route]:
@@ -103,7 +104,7 @@ def with_route_facts(snapshot: Snapshot, explanation: Explanation, now: float) -
         texts.append(sticky_problems(snapshot, now=now).get(explanation.id, ""))
     route_problems = [text.partition("\n") for text in texts if text]
     facts += [cause for cause, _, _ in route_problems]
-    problem, _, proxy_remedy = proxy_problem(snapshot).partition("\n")
+    problem, _, proxy_remedy = proxy_problem(snapshot, now=now).partition("\n")
     if problem:
         facts.append(problem)
     remedies = dict.fromkeys(filter(None, [proxy_remedy, *(status.remedy for _, status in explained if status)]))

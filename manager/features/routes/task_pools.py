@@ -5,8 +5,8 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from pyswarm.common.rules.slot_health import stable_at
-from pyswarm.manager.core.dispatcher.networks.views import addresses_of, is_placed, is_serving
+from pyswarm.common.rules.slot_health import is_ready, stable_at
+from pyswarm.manager.core.dispatcher.networks.views import addresses_of, is_placed
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.references.proxy_network import attached_services, backend_address, routed_services
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -82,7 +82,7 @@ def _pooled_tasks(snapshot: Snapshot, service: Service, now: float) -> Iterator[
         if listed_at <= now and is_placed(task) and not is_lost(snapshot.node(task.node_id)):
             revision = snapshot.revision_of(task)
             if revision is not None and (address := addresses_of(task, revision).get(PROXY_NETWORK_ID)):
-                yield PooledTask(task.id, address, is_serving(task))
+                yield PooledTask(task.id, address, is_ready(task))
 
 
 def _listing_times(snapshot: Snapshot, service: Service, now: float) -> Iterator[tuple[Task, float]]:

@@ -7,7 +7,8 @@ from lib.cluster_sim.invariants import InvariantBroken
 from lib.network.expected_views import expected_views, same_views
 
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
-from pyswarm.manager.core.dispatcher.networks.views import addresses_of, is_serving
+from pyswarm.common.rules.slot_health import is_ready
+from pyswarm.manager.core.dispatcher.networks.views import addresses_of
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
@@ -30,7 +31,7 @@ class NetworkChecker:
             old, new = event.old, event.object
             if not (isinstance(old, Task) and isinstance(new, Task)) or is_lost(commit.snapshot.node(new.node_id)):
                 continue
-            if new.addresses and is_serving(old) and not new.is_wanted:
+            if new.addresses and is_ready(old) and not new.is_wanted:
                 self._stopped_at[new.id] = now
 
     def started(self, agent: SimAgent, held: AgentTask, snapshot: Snapshot) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from lib.builders import a_node, a_service, a_service_spec
 from msgspec.structs import replace
 
+from pyswarm.common.rules.slot_health import is_ready
 from pyswarm.manager.core.dispatcher.networks.mesh import (
     accepts_ipv6,
     cluster_spec,
@@ -21,7 +22,7 @@ from pyswarm.manager.core.dispatcher.networks.mesh import (
     is_published_for_ipv6,
 )
 from pyswarm.manager.core.dispatcher.networks.sent_networks import PendingUpdate
-from pyswarm.manager.core.dispatcher.networks.views import full_network_update, is_placed, is_serving, peer_of
+from pyswarm.manager.core.dispatcher.networks.views import full_network_update, is_placed, peer_of
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkViewUpdate, Share
@@ -128,7 +129,7 @@ def _expected_mesh(snapshot: Snapshot, own: Node) -> tuple[MeshViewUpdate, ...]:
     tasks: Counter[tuple[str, int, int]] = Counter()
     with_ipv6, accepting_ipv6 = set(), set()
     for task, revision, node, ports in publishing:
-        for port in ports if is_serving(task) and not is_lost(node) else ():
+        for port in ports if is_ready(task) and not is_lost(node) else ():
             tasks[*port, node.number] += 1
             if is_published_for_ipv6(snapshot, revision.task_template):
                 with_ipv6.add((*port, node.number))

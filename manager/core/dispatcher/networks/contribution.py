@@ -10,6 +10,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.slot_health import is_ready
 from pyswarm.manager.core.dispatcher.networks.mesh import (
     Port,
     accepts_ipv6,
@@ -28,7 +29,6 @@ from pyswarm.manager.core.dispatcher.networks.views import (
     attached_endpoint,
     endpoints_of,
     is_placed,
-    is_serving,
     named_slot,
     peer_of,
     reachable_peer,
@@ -87,7 +87,7 @@ def of_task(snapshot: Snapshot, task_id: str) -> Contribution | None:
     if (peer := reachable_peer(node)) is None:
         return Contribution(node.id, topics, service_id=task.service_id)
     endpoints = endpoints_of(task, revision, node)
-    served = ports if is_serving(task) else ()
+    served = ports if is_ready(task) else ()
     has_ipv6 = bool(served) and is_published_for_ipv6(snapshot, revision.task_template)
     on_networks = {id: endpoints[id] for id in networks}
     slot, waiting = named_slot(task, revision), None
@@ -112,7 +112,7 @@ def _of_engine_task(task: Task, revision: Revision, node: Node) -> Contribution 
     ports = tuple([port for port in ingress_ports(revision.task_template, revision.ports) if port[0] == "tcp"])
     if not ports or (engine_node := engine_node_of(node)) is None:
         return None
-    served = ports if is_serving(task) else ()
+    served = ports if is_ready(task) else ()
     return Contribution(node.id, (MESH,), served=served, service_id=task.service_id, engine_node=engine_node)
 
 

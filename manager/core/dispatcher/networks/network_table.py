@@ -13,13 +13,13 @@ from typing import Final
 
 from msgspec import Struct
 
+from pyswarm.common.rules.slot_health import is_ready
 from pyswarm.manager.core.dispatcher.networks.contribution import MESH, Contribution, of_attachment, of_entry, of_task
 from pyswarm.manager.core.dispatcher.networks.mesh import accepts_ipv6, engine_node_of, has_mesh, ingress_ports
 from pyswarm.manager.core.dispatcher.networks.slot_names import SlotNames
 from pyswarm.manager.core.dispatcher.networks.topics import Topics
 from pyswarm.manager.core.dispatcher.networks.views import (
     is_placed,
-    is_serving,
     reachable_peer,
     services_on,
     settings_of,
@@ -219,7 +219,7 @@ class NetworkTable:
             return None
         self._swap_task(task_id, old, new)
         old_task = previous.task(task_id)
-        return _as_stopping(self.snapshot.task(task_id), new) if old_task is not None and is_serving(old_task) else None
+        return _as_stopping(self.snapshot.task(task_id), new) if old_task is not None and is_ready(old_task) else None
 
     def _swap_task(self, task_id: str, old: Contribution | None, new: Contribution | None) -> None:
         if (old is None or old.slot is None) and (new is None or new.slot is None):
@@ -256,7 +256,7 @@ def _affects_views(event: Event) -> bool:
 
 
 def _task_view_fields(task: Task) -> tuple[object, ...]:
-    return (is_placed(task), is_serving(task), task.node_id, task.slot, task.spec_version, task.addresses)
+    return (is_placed(task), is_ready(task), task.node_id, task.slot, task.spec_version, task.addresses)
 
 
 def _node_view_fields(node: Object | None) -> tuple[object, ...]:

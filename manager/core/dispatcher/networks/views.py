@@ -10,6 +10,7 @@ from operator import attrgetter
 from msgspec import Struct
 
 from pyswarm.common.rules.served_ports import routed_ports
+from pyswarm.common.rules.slot_health import is_ready
 from pyswarm.manager.core.dispatcher.networks.task_names import (
     NAME_MAX,
     alias_patterns,
@@ -134,11 +135,6 @@ def is_placed(task: Task) -> bool:
     return TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
 
 
-def is_serving(task: Task) -> bool:
-    """Whether a task should get new connections."""
-    return task.status.state is TaskState.RUNNING and task.is_wanted and not task.status.is_shut
-
-
 def addresses_of(task: Task, revision: Revision) -> dict[str, str]:
     """Return a task's addresses by the id of their network. It has none on a network that is built in."""
     return {reference.network_id: address for reference, address in _attachments_of(task, revision)}
@@ -156,7 +152,7 @@ def endpoints_of(task: Task, revision: Revision, node: Node, *, has_own_names: b
 
     Without `has_own_names`, they lack the names by which a client would reach the task's slot.
     """
-    slot, serves = task.slot or task.node_id, is_serving(task)
+    slot, serves = task.slot or task.node_id, is_ready(task)
     hostnames = host_names(task, revision, node) if has_own_names else ()
     endpoints = {}
     for reference, address in _attachments_of(task, revision):

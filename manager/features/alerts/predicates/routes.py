@@ -52,7 +52,7 @@ def request_counters(report: ProxyReport) -> dict[tuple[str, bool], int]:
 def route_alerts(
     snapshot: Snapshot, reports: Sequence[ProxyReport], requests: CounterWindow[tuple[str, bool]], *, now: float
 ) -> Findings:
-    yield from _proxy_alerts(snapshot, reports)
+    yield from _proxy_alerts(snapshot, reports, now)
     routes = all_routes(snapshot)
     down_ids = yield from _outage_alerts(snapshot, routes, now)
     has_counters = requests.is_full and any(report.traffic is not None for report in reports)
@@ -104,9 +104,9 @@ def _outage_alerts(
     return down_ids
 
 
-def _proxy_alerts(snapshot: Snapshot, reports: Sequence[ProxyReport]) -> Findings:
+def _proxy_alerts(snapshot: Snapshot, reports: Sequence[ProxyReport], now: float) -> Findings:
     tasks, proxy = serving_tasks(snapshot), proxy_service(snapshot)
-    if problem := proxy_problem(snapshot):
+    if problem := proxy_problem(snapshot, now=now):
         cause, _, remedy = problem.partition("\n")
         alert = new_alert("PyswarmProxyDown", CLUSTER, cause=without_secrets(cause, proxy) if proxy else cause)
         lost_node_ids = [task.node_id for task in tasks if is_lost(snapshot.node(task.node_id))]

@@ -16,11 +16,12 @@ from pyswarm.proto.model.spec import (
     Mount,
     PortConfig,
     ReplicatedJob,
+    RestartPolicy,
     ServiceMode,
     ServiceSpec,
     UpdateConfig,
 )
-from pyswarm.proto.model.states import FailureAction, MountType, PublishMode, TaskState, UpdateState
+from pyswarm.proto.model.states import FailureAction, MountType, PublishMode, RestartCondition, TaskState, UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb
 
 
@@ -67,6 +68,17 @@ def test_ls_in_json_has_dockers_keys_and_the_state(pyswarm: Any, web: Any) -> No
         "Image": "r:5000/web:2",
         "Ports": "*:8080->80/tcp",
     }
+
+
+def test_ls_shows_a_finished_step_as_completed_and_names_problems_on_stderr(pyswarm: Any, control: Any) -> None:
+    never = RestartPolicy(RestartCondition.NONE)
+    for name, state, err in (("step", TaskState.COMPLETE, ""), ("broken", TaskState.FAILED, "exit \x1b[2J")):
+        ended = a_task(f"{name}1", service=name, state=state, desired=TaskState.SHUTDOWN, err=err)
+        control.add(service := a_service(name, restart=never), a_revision(service), ended)
+    result = pyswarm.run("service", "ls")
+    assert "0/0 (1/1 completed)" in result.out
+    assert result.err == "\nbroken: down: its task is not restarted: exit \\u001b[2J\n"
+    assert pyswarm.run("service", "ls", "--format", "{{.Name}} {{.State}}").err == ""
 
 
 def test_an_empty_list_prints_a_header_and_no_json(pyswarm: Any, control: Any) -> None:
