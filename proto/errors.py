@@ -54,13 +54,18 @@ class Reason(StrEnum):
     """
 
     ALREADY_IN_CLUSTER = "already-in-cluster"
+    COMMAND_NOT_FOUND = "command-not-found"
     CONNECTION_REFUSED = "connection-refused"
+    CONTAINER_PAUSED = "container-paused"
+    FIELDS_REFUSED = "fields-refused"
     HOST_NOT_FOUND = "host-not-found"
     IMAGE_NOT_FOUND = "image-not-found"
     IN_USE_BY_SERVICES = "in-use-by-services"
     LOGIN_REQUIRED = "login-required"
     NAME_TAKEN = "name-taken"
+    NODE_REMOVED = "node-removed"
     NO_MATCHING_PLATFORM = "no-matching-platform"
+    OTHER_CLUSTER = "other-cluster"
     REMOVES_ROUTE_OPTIONS = "removes-route-options"
     ROOT_RETIRED = "root-retired"
     SECRET_CHANGED = "secret-changed"
@@ -77,6 +82,9 @@ class SwarmError(Exception):
     remedy: str = ""
     node_condition: str = ""
     """The condition type, if another daemon on this node reports that the node is at fault (rules/node_faults.py)."""
+
+    subject: str = ""
+    """The object that was not found, as `KIND NAME`, if a request can name several."""
 
     def __init__(self, message: str, *, remedy: str | None = None, reason: str = "") -> None:
         super().__init__(message)
@@ -124,6 +132,12 @@ class NotFound(SwarmError):
     code = "not-found"
 
 
+def no_such_object(kind: str, reference: str) -> NotFound:
+    error = NotFound(f"no such {kind}: {reference}", remedy=f"`pyswarm {kind} ls` lists them.")
+    error.subject = f"{kind} {reference}"
+    return error
+
+
 class AlreadyExists(SwarmError):
     code = "already-exists"
 
@@ -166,6 +180,17 @@ class NotAManager(FailedPrecondition):
 class NodeRemoved(FailedPrecondition):
     code = "node-removed"
     remedy = "On that machine: `pyswarm leave --force`, then join again."
+
+
+def not_a_member(node_id: str) -> NotFound:
+    """Return the error for an agent whose node no longer exists. Released agents know it only as a NotFound."""
+    message = f"node {node_id} is not part of this cluster"
+    return NotFound(message, remedy=NodeRemoved.remedy, reason=Reason.NODE_REMOVED)
+
+
+def removed_caller(node_id: str) -> "PermissionDenied":
+    message = f"node {node_id} was removed from the cluster"
+    return PermissionDenied(message, remedy=NodeRemoved.remedy, reason=Reason.NODE_REMOVED)
 
 
 class Locked(FailedPrecondition):

@@ -18,7 +18,7 @@ from pyswarm.common.node.node_record import ManagerAddress, NodeRecord
 from pyswarm.common.pki.trust_follower import TrustFollower
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rpc.tls import channel_credentials
-from pyswarm.proto.errors import NodeRemoved, SwarmError
+from pyswarm.proto.errors import Reason, SwarmError
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
@@ -212,7 +212,7 @@ class ClusterMember:
             self._on_desired_role(RoleState(Role(message.desired_role), message.promotions))
 
     async def _report_problem(self, problem: SwarmError | None) -> None:
-        if problem is not None and problem.remedy == NodeRemoved.remedy:
+        if problem is not None and problem.reason == Reason.NODE_REMOVED:
             self._on_removed()
         await self._listener.problem_changed(await self._left_behind.explain(problem) if problem is not None else None)
 

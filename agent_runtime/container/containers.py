@@ -34,7 +34,7 @@ from pyswarm.agent_runtime.container.stopping import ContainerStopper
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.common.clock import Clock
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Reason
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -224,7 +224,9 @@ class Containers:
                 self._exit_handler.finish_without_cleanup(entry, outcome)
             default_remedy = f"Correct {'its command' if is_restartable else _TASK_CONFIG_SOURCE} or its image."
             raise FailedPrecondition(
-                error.reason, remedy=default_remedy if error.remedy is None else error.remedy
+                error.reason,
+                remedy=default_remedy if error.remedy is None else error.remedy,
+                reason=Reason.COMMAND_NOT_FOUND if error.exit_code == 127 else "",
             ) from error
         finally:
             entry.is_starting = False

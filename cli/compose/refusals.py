@@ -10,7 +10,7 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.routes import is_route
 from pyswarm.common.specs.refusals import Refusal, parse_refusal
 from pyswarm.common.values.object_name import stack_service_name
-from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.errors import PermissionDenied, Reason
 
 _KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     "mounts": ("volumes", "tmpfs"),
@@ -47,7 +47,7 @@ def locating_refusals(document: Table | None, stack: str) -> Iterator[None]:
     try:
         yield
     except PermissionDenied as error:
-        if document is None:
+        if document is None or error.reason != Reason.FIELDS_REFUSED:
             raise
         lines = (_with_position(line, document, stack) for line in error.message.splitlines())
         raise PermissionDenied("\n".join(lines), remedy=error.remedy, reason=error.reason) from error

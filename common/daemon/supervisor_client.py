@@ -71,7 +71,7 @@ def _error_from_reply(reply: Mapping[str, Any]) -> SwarmError:
     classes = {cls.code: cls for cls in vars(errors).values() if isinstance(cls, type) and issubclass(cls, SwarmError)}
     cls = classes.get(reply.get("code", ""), Internal)
     error = cls(str(reply.get("message", "pyswarmd refused")), remedy=reply.get("remedy"))
-    error.reason = reply.get("reason") or legacy_reason(cls.code, error.message)
+    error.reason = reply.get("reason") or legacy_reason(error)
     return error
 
 

@@ -60,7 +60,9 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> SwarmError:
                 details = "the TLS handshake was not finished"
             elif reason is not None:
                 return Unreachable(
-                    f"{address} and this machine do not trust each other: {reason.text}", remedy=reason.remedy
+                    f"{address} and this machine do not trust each other: {reason.text}",
+                    remedy=reason.remedy,
+                    reason=reason.code,
                 )
             return Unreachable(
                 f"cannot reach {address}: {_cause(details)}",

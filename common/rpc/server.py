@@ -46,12 +46,12 @@ from pyswarm.proto.errors import (
     DISK_FULL_REMEDY,
     FailedPrecondition,
     Internal,
-    NodeRemoved,
     PermissionDenied,
     Reason,
     ResourceExhausted,
     SwarmError,
     Unavailable,
+    removed_caller,
 )
 from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.states import Role
@@ -282,7 +282,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         if self._cluster_id and caller.cluster_id != self._cluster_id:
             raise PermissionDenied(f"the certificate belongs to cluster {caller.cluster_id}, not {self._cluster_id}")
         if self._is_blacklisted(caller.node_id):
-            raise PermissionDenied(f"node {caller.node_id} was removed from the cluster", remedy=NodeRemoved.remedy)
+            raise removed_caller(caller.node_id)
 
 
 def _access_denied(caller: Caller | None, method: str, rule: Rule) -> PermissionDenied:

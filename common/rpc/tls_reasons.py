@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.proto.errors import CLOCK_REMEDY
+from pyswarm.proto.errors import Reason as ErrorReason
 
 OTHER_CLUSTER: Final = "Do both machines belong to the same cluster? `pyswarm info` shows it on each."
 
@@ -18,6 +19,8 @@ class Reason(Struct, frozen=True):
 
     text: str
     remedy: str = ""
+    code: str = ""
+    """The `reason` of the error that reports it."""
 
 
 HUNG_UP: Final = Reason("it closed the connection during the TLS handshake")
@@ -29,8 +32,14 @@ _REASONS: Final[tuple[tuple[str, Reason], ...]] = (
     ("certificate is not yet valid", Reason("its certificate is not valid yet", CLOCK_REMEDY)),
     ("Hostname Verification Check failed", Reason("its certificate is not a manager's")),
     ("Peer name swarm-manager is not in peer certificate", Reason("its certificate is not a manager's")),
-    ("CERTIFICATE_VERIFY_FAILED", Reason("its certificate is not from this cluster", OTHER_CLUSTER)),
-    ("ALERT_UNKNOWN_CA", Reason("it does not accept this cluster's certificate", OTHER_CLUSTER)),
+    (
+        "CERTIFICATE_VERIFY_FAILED",
+        Reason("its certificate is not from this cluster", OTHER_CLUSTER, ErrorReason.OTHER_CLUSTER),
+    ),
+    (
+        "ALERT_UNKNOWN_CA",
+        Reason("it does not accept this cluster's certificate", OTHER_CLUSTER, ErrorReason.OTHER_CLUSTER),
+    ),
     ("ALERT_CERTIFICATE_EXPIRED", Reason("it considers this node's certificate expired", CLOCK_REMEDY)),
     ("ALERT_CERTIFICATE_REQUIRED", Reason("it requires a certificate")),
     ("ALERT_BAD_CERTIFICATE", Reason("it does not accept this node's certificate")),

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final, NamedTuple
 
-from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.errors import PermissionDenied, Reason
 
 REFUSALS_MAX: Final = 20
 """The maximum number of refusals in one error, which must fit in a gRPC status."""
@@ -36,7 +36,7 @@ def raise_refusals(refusals: Iterable[Refusal]) -> None:
     """Raise one PermissionDenied that lists the refusals, if there are any."""
     if distinct := list(dict.fromkeys(islice(refusals, REFUSALS_MAX))):
         remedies = dict.fromkeys(refusal.remedy for refusal in distinct)
-        raise PermissionDenied("\n".join(map(str, distinct)), remedy=" ".join(remedies))
+        raise PermissionDenied("\n".join(map(str, distinct)), remedy=" ".join(remedies), reason=Reason.FIELDS_REFUSED)
 
 
 def parse_refusal(line: str) -> Refusal | None:

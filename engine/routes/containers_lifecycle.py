@@ -9,7 +9,7 @@ from typing import Final, NoReturn, TypeVar
 
 from pyswarm.common.docker_api.container_body.limits import limit_warnings, restart_of, tuning_of, updated_limits
 from pyswarm.common.docker_api.container_state import UP, ContainerView
-from pyswarm.common.docker_api.failed_start import START_FAILED_STATUS, failed_start
+from pyswarm.common.docker_api.failed_start import START_FAILED_STATUS, failed_start_status, in_docker_wording
 from pyswarm.common.rules.kernel_support import warnings_of
 from pyswarm.common.rules.reference_resolution import (
     may_be_shown_id,
@@ -22,7 +22,7 @@ from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container, is_standalone
 from pyswarm.engine.node import FOREVER_SECONDS, Node
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
 from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.v1 import local_pb2, types_pb2
@@ -86,10 +86,9 @@ async def start(request: Request) -> Response:
 
 
 def _failed_start(error: FailedPrecondition) -> HttpError:
-    message, exit_status = failed_start(error.message)
-    is_conflict = "paused container" in message or "marked for removal" in message
-    status = 409 if is_conflict else 400 if exit_status != START_FAILED_STATUS else 500
-    return HttpError(status, message, remedy=error.remedy)
+    is_bad_command = failed_start_status(error) != START_FAILED_STATUS
+    status = 409 if error.reason == Reason.CONTAINER_PAUSED else 400 if is_bad_command else 500
+    return HttpError(status, in_docker_wording(error.message), remedy=error.remedy)
 
 
 @routes.on("POST", "/containers/{name}/stop")

@@ -5,7 +5,7 @@ import os
 from typing import Final
 
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.failed_start import failed_start
+from pyswarm.common.docker_api.failed_start import in_docker_wording
 from pyswarm.common.docker_api.frames import STDERR, STDOUT
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.docker_api.shown_ids import shown_id
@@ -177,7 +177,7 @@ async def _start_process(node: Node, instance: Exec, size: pb.TerminalSize | Non
         return ""
     call.close()
     instance.call, instance.exit_code = None, first.end.exit_code
-    return f"OCI runtime exec failed: {escape_message(failed_start(first.end.error)[0])}"
+    return f"OCI runtime exec failed: {escape_message(in_docker_wording(first.end.error))}"
 
 
 async def _follow(instance: Exec, relay: Relay) -> None:

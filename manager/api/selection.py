@@ -12,7 +12,7 @@ from pyswarm.common.rules.task_references import task_candidate
 from pyswarm.common.values.base36 import ID_LENGTH
 from pyswarm.manager.core.allocator.network_usage import present_networks
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.errors import InvalidArgument, no_such_object
 from pyswarm.proto.model.objects import Config, Network, Node, Secret, Service, Task
 
 T = TypeVar("T", Service, Node, Secret, Config, Network)
@@ -150,7 +150,7 @@ def _by_prefix(candidates: Iterable[T], kind: str, reference: str) -> T:
 
 def _single_match(matches: Sequence[T], kind: str, reference: str) -> T:
     if not matches:
-        raise NotFound(f"no such {kind}: {reference}", remedy=f"`pyswarm {kind} ls` lists them.")
+        raise no_such_object(kind, reference)
     if len(matches) > 1:
         ids = ", ".join(o.id for o in matches[:5])
         raise InvalidArgument(

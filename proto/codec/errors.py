@@ -11,7 +11,7 @@ from functools import cache
 from itertools import accumulate, takewhile
 from typing import Final
 
-from pyswarm.proto.codec.legacy_reasons import legacy_reason
+from pyswarm.proto.codec.legacy_reasons import legacy_reason, legacy_subject
 from pyswarm.proto.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -30,6 +30,7 @@ from pyswarm.proto.errors import (
 CODE_KEY: Final = "pyswarm-code"
 REMEDY_KEY: Final = "pyswarm-remedy-bin"
 REASON_KEY: Final = "pyswarm-reason"
+SUBJECT_KEY: Final = "pyswarm-subject-bin"
 LEADER_KEY: Final = "pyswarm-leader"
 NODE_CONDITION_KEY: Final = "pyswarm-node-condition"
 
@@ -67,6 +68,7 @@ _CLASS_OF_STATUS: Final[Mapping[int, type[SwarmError]]] = {
 
 MESSAGE_BYTES_MAX: Final = 4000
 REMEDY_BYTES_MAX: Final = 2000
+SUBJECT_BYTES_MAX: Final = 300
 """Limits on the encoded sizes. All metadata of a response must stay below gRPC's 8 KiB, or the status is lost at
 random. Percent-encoding triples each non-ASCII byte of a message, and base64 makes a remedy a third larger.
 """
@@ -80,6 +82,8 @@ def to_status(error: SwarmError) -> tuple[int, str, tuple[tuple[str, str | bytes
         metadata.append((REMEDY_KEY, _shorten(error.remedy, REMEDY_BYTES_MAX).encode()))
     if error.reason:
         metadata.append((REASON_KEY, str(error.reason)))
+    if error.subject:
+        metadata.append((SUBJECT_KEY, _shorten(error.subject, SUBJECT_BYTES_MAX).encode()))
     if isinstance(error, NotLeader) and error.leader:
         metadata.append((LEADER_KEY, error.leader))
     return status, _shorten(error.message, MESSAGE_BYTES_MAX, escape_bytes=3), tuple(metadata)
@@ -94,7 +98,8 @@ def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) ->
     if issubclass(cls, NotLeader):
         return cls(message, leader=_text(metadata.get(LEADER_KEY, "")), remedy=remedy)
     error = cls(message, remedy=remedy)
-    error.reason = _text(metadata.get(REASON_KEY, "")) or legacy_reason(cls.code, message)
+    error.reason = _text(metadata.get(REASON_KEY, "")) or legacy_reason(error)
+    error.subject = _text(metadata.get(SUBJECT_KEY, "")) or legacy_subject(error)
     if NODE_CONDITION_KEY in metadata:
         error.node_condition = _text(metadata[NODE_CONDITION_KEY])
     return error

@@ -1,15 +1,18 @@
-"""Infer an error's reason from its text, for daemons of releases that do not send one (pure).
+"""Infer an error's reason and subject from its text, for daemons of releases that do not send them (pure).
 
 Clients of those releases match the same texts, so the daemons must keep sending them.
 """
 
+import re
 from typing import Final
 
-from pyswarm.proto.errors import Reason
+from pyswarm.proto.errors import NodeRemoved, NotFound, Reason, SwarmError
 
 _TEXTS: Final = (
     ("failed-precondition", "This node is already part of a cluster", Reason.ALREADY_IN_CLUSTER),
     ("failed-precondition", " is in use by the following services: ", Reason.IN_USE_BY_SERVICES),
+    ("failed-precondition", "cannot start a paused container", Reason.CONTAINER_PAUSED),
+    ("failed-precondition", r'" not found in \$PATH|no such file in the image', Reason.COMMAND_NOT_FOUND),
     ("not-found", "no such image", Reason.IMAGE_NOT_FOUND),
     ("not-found", "No such image", Reason.IMAGE_NOT_FOUND),
     ("not-found", " is not made for ", Reason.NO_MATCHING_PLATFORM),
@@ -17,9 +20,18 @@ _TEXTS: Final = (
     ("already-exists", "a network called", Reason.NAME_TAKEN),
     ("invalid-argument", "asks for something that this version does not know", Reason.UNKNOWN_FIELD),
     ("permission-denied", "it is open to nobody", Reason.UNKNOWN_METHOD),
+    ("permission-denied", r"(?m)^(service|secret|config|network) \S+: [\w.-]+: ", Reason.FIELDS_REFUSED),
 )
+"""An error's code, a pattern to search its message for, and the reason."""
 
 
-def legacy_reason(code: str, message: str) -> str:
-    """Return the reason that an error with this code and message has, or ""."""
-    return next((reason for known_code, text, reason in _TEXTS if code == known_code and text in message), "")
+def legacy_reason(error: SwarmError) -> str:
+    """Return the reason that this error has in newer releases, or ""."""
+    if error.remedy == NodeRemoved.remedy:
+        return Reason.NODE_REMOVED
+    return next((reason for code, text, reason in _TEXTS if error.code == code and re.search(text, error.message)), "")
+
+
+def legacy_subject(error: SwarmError) -> str:
+    match = isinstance(error, NotFound) and re.fullmatch("no such (service|node|secret|config): (.*)", error.message)
+    return f"{match[1]} {match[2]}" if match else ""

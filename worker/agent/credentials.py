@@ -81,15 +81,17 @@ class Credentials:
         except SwarmError as error:
             # An open session shows that only this machine's clock is wrong.
             if self._expired_at() and not self._contact.connected.is_set():
-                self._report_expired(f"it is not renewed yet: {error.message}", remedy=error.remedy)
+                self._report_expired(
+                    f"it is not renewed yet: {error.message}", remedy=error.remedy, reason=error.reason
+                )
             raise
         self._is_renewed.set()
 
-    def _report_expired(self, detail: str, *, remedy: str = "") -> None:
+    def _report_expired(self, detail: str, *, remedy: str = "", reason: str = "") -> None:
         expiry = datetime.fromtimestamp(expiry_of(self._certificate()), UTC)
         today = datetime.fromtimestamp(self._clock.now(), UTC)
         message = f"this node's certificate expired on {expiry:%Y-%m-%d}, and its clock says {today:%Y-%m-%d}; {detail}"
-        self._contact.failed(Unavailable(message, remedy=remedy or CLOCK_REMEDY))
+        self._contact.failed(Unavailable(message, remedy=remedy or CLOCK_REMEDY, reason=reason))
 
     async def renew(self) -> None:
         """Generate a new key, have it signed, and install it. Raises SwarmError."""

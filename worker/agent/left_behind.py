@@ -14,8 +14,7 @@ from pyswarm.common.pki.identity import identity_of
 from pyswarm.common.pki.trust import is_trusted, missed_rotation_error, roots_of
 from pyswarm.common.rpc.expired import bootstrap_address
 from pyswarm.common.rpc.tls import Certificates
-from pyswarm.common.rpc.tls_reasons import OTHER_CLUSTER
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import Reason, SwarmError
 from pyswarm.worker.agent.enroll import download_bundle, presented_certificate, split_address
 
 log = get_logger(__name__)
@@ -37,7 +36,7 @@ class LeftBehindCheck:
         """Return the error to report when sessions keep failing: a missed root rotation if so, otherwise `problem`."""
         local = self._certificates()
         # A manager that rejects this node's certificate just closes the connection. The node then holds both roots.
-        if problem.remedy != OTHER_CLUSTER and len(roots_of(local.root)) == 1 and not self._is_left_behind:
+        if problem.reason != Reason.OTHER_CLUSTER and len(roots_of(local.root)) == 1 and not self._is_left_behind:
             return problem
         error = missed_rotation_error()
         if self._clock.monotonic() >= self._check_at:

@@ -101,7 +101,11 @@ class Containers:
             if entry.observed.is_running:
                 container = await self._runtime.stub.GetContainer(pb.ContainerId(id=entry.id))
                 if container.state == pb.CONTAINER_PAUSED:
-                    raise FailedPrecondition("cannot start a paused container, try unpause instead", remedy="")
+                    raise FailedPrecondition(
+                        "cannot start a paused container, try unpause instead",
+                        remedy="",
+                        reason=Reason.CONTAINER_PAUSED,
+                    )
                 if container.state != pb.CONTAINER_RUNNING:
                     await self._reconcile_with_runtime(entry)
             if entry.is_gone:

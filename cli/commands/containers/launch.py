@@ -25,7 +25,7 @@ from pyswarm.cli.flags.run.spec import STREAMS, Caller, attached_streams, new_co
 from pyswarm.cli.input_files import read_text
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.common.docker_api.failed_start import START_FAILED_STATUS, failed_start
+from pyswarm.common.docker_api.failed_start import failed_start_status, in_docker_wording
 from pyswarm.common.rules.kernel_support import warnings_of
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason, SwarmError, Unavailable
@@ -93,12 +93,9 @@ def _docker_exit_status() -> Iterator[None]:
     try:
         yield
     except (SwarmError, OSError) as error:
-        message = explain(error)[0].removeprefix("Error: ")
-        message, status = (
-            failed_start(message) if isinstance(error, FailedPrecondition) else (message, START_FAILED_STATUS)
-        )
-        echo_stderr(f"Error: {message}")
-        raise click.exceptions.Exit(status) from error
+        text = explain(error)[0]
+        echo_stderr(in_docker_wording(text) if isinstance(error, FailedPrecondition) else text)
+        raise click.exceptions.Exit(failed_start_status(error)) from error
 
 
 # -- create

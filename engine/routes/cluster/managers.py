@@ -101,10 +101,9 @@ def docker_not_found(kind: str, *names: str) -> Iterator[None]:
     try:
         yield
     except NotFound as error:
-        missing = next((name for name in names if error.message == f"no such {kind}: {name}"), None)
-        if missing is None:
+        if not any(error.subject == f"{kind} {name}" for name in names):
             raise
-        raise NotFound(f"{kind} {missing} not found") from error
+        raise NotFound(f"{error.subject} not found") from error
 
 
 def requested_version(request: Request, kind: str) -> int:

@@ -17,7 +17,11 @@ from pyswarm.manager.core.ca.root import BACKDATE_SECONDS
 from pyswarm.manager.store.changes import Expect, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import RESET_MANAGER_REMEDY, NodeRemoved, NotFound, PermissionDenied
+from pyswarm.proto.errors import (
+    RESET_MANAGER_REMEDY,
+    PermissionDenied,
+    not_a_member,
+)
 from pyswarm.proto.model.objects import Node, RootCA
 from pyswarm.proto.model.states import Role
 
@@ -51,7 +55,7 @@ def certified_node(snapshot: Snapshot, node_id: str) -> Node:
     """Return the node that is to be certified. Raises NotFound when it was removed."""
     node = snapshot.node(node_id)
     if node is None:
-        raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
+        raise not_a_member(node_id)
     return node
 
 

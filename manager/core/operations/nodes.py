@@ -15,7 +15,7 @@ from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.errors import FailedPrecondition, NotFound, no_such_object
 from pyswarm.proto.model.objects import Cluster, ManagerStatus, Node
 from pyswarm.proto.model.states import Role, TaskState
 from pyswarm.proto.model.volumes import OperationKind, VolumeOperation
@@ -32,7 +32,7 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
     """Raises NotFound, and FailedPrecondition without `force` while the node is up, or volumes depend on it."""
     node = snapshot.node(node_id)
     if node is None:
-        raise NotFound(f"no such node: {node_id}", remedy="`pyswarm node ls` lists them.")
+        raise no_such_object("node", node_id)
     name = node.description.hostname or node.id
     if not force and (operation := volume_operation_on(snapshot, node.id)):
         raise FailedPrecondition(

@@ -36,7 +36,14 @@ from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence, Reason
+from pyswarm.proto.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    OutOfSequence,
+    Reason,
+    no_such_object,
+)
 from pyswarm.proto.model.objects import (
     AS_SENT_BYTES_MAX,
     AsSent,
@@ -323,7 +330,7 @@ def removed_service(service: Service) -> tuple[Change, ...]:
 def _require_service(snapshot: Snapshot, service_id: str, version: int = 0) -> Service:
     service = snapshot.service(service_id)
     if service is None:
-        raise NotFound(f"no such service: {service_id}", remedy="`pyswarm service ls` lists them.")
+        raise no_such_object("service", service_id)
     if version and service.version != version:
         raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
     return service

@@ -20,7 +20,11 @@ from pyswarm.manager.features.reboots.checks import (
 from pyswarm.manager.features.reboots.window import validate_window, window_start
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    no_such_object,
+)
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reboots import (
     REBOOT_TIMEOUT_SECONDS,
@@ -188,7 +192,7 @@ def _unconfirmed_step(snapshot: Snapshot, now: float) -> RebootStep | None:
 
 def _require_node(snapshot: Snapshot, node_id: str) -> Node:
     if (node := snapshot.node(node_id)) is None:
-        raise NotFound(f"no such node: {node_id}", remedy="`pyswarm node ls` lists them.")
+        raise no_such_object("node", node_id)
     return node
 
 

@@ -10,7 +10,7 @@ from pyswarm.cli.compose import StackFile, merged_text, parse_stack, parse_tree,
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.loader import parse_document
 from pyswarm.cli.compose.refusals import locating_refusals
-from pyswarm.proto.errors import InvalidStackFile, PermissionDenied
+from pyswarm.proto.errors import InvalidStackFile, PermissionDenied, Reason
 from pyswarm.proto.model.networks import PortMapping
 from pyswarm.proto.model.spec import Mount, ReplicatedJob, SecretReference, TaskSpec
 from pyswarm.proto.model.states import CompanionKind, MountType, StableSlots
@@ -309,5 +309,5 @@ def test_a_value_of_any_type_in_any_place_is_accepted_or_refused_with_a_position
 )
 def test_a_managers_refusal_points_at_the_companions_line(refusal: str, place: str) -> None:
     with pytest.raises(PermissionDenied) as caught, locating_refusals(stack(EVERY_KEY).document, "s"):
-        raise PermissionDenied(f"service s_db: {refusal}", remedy="Ask an administrator.")
+        raise PermissionDenied(f"service s_db: {refusal}", remedy="Ask an administrator.", reason=Reason.FIELDS_REFUSED)
     assert caught.value.message == f"0.yml:{place}: service s_db: {refusal}"

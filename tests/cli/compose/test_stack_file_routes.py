@@ -5,7 +5,7 @@ import pytest
 from pyswarm.cli.compose import StackFile, merged_text, parse_stack
 from pyswarm.cli.compose.refusals import locating_refusals
 from pyswarm.common.specs.differences import differences
-from pyswarm.common.specs.refusals import Refusal
+from pyswarm.common.specs.refusals import Refusal, raise_refusals
 from pyswarm.proto.errors import InvalidStackFile, PermissionDenied
 from pyswarm.proto.model.routes import Route
 
@@ -94,7 +94,7 @@ def test_a_service_that_the_proxy_cannot_reach_is_refused(more: str) -> None:
 def test_a_host_that_the_managers_refuse_gets_its_line(port: str) -> None:
     document = parse(file_with("a.test:80/https", port)).document
     with pytest.raises(PermissionDenied, match=r"^0\.yaml:7:"), locating_refusals(document, "shop"):
-        raise PermissionDenied(str(Refusal("service", "shop_web", "endpoint_spec.routes", "b.test is not allowed")))
+        raise_refusals([Refusal("service", "shop_web", "endpoint_spec.routes", "b.test is not allowed")])
 
 
 @pytest.mark.parametrize(

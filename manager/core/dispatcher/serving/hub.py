@@ -38,7 +38,7 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.time_slices import in_batches
-from pyswarm.proto.errors import NodeRemoved, PermissionDenied
+from pyswarm.proto.errors import PermissionDenied, removed_caller
 from pyswarm.proto.model.networks import FloatingAssignment
 from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Service, Task, VolumeHome
 from pyswarm.proto.model.reboots import Reboots
@@ -316,7 +316,7 @@ class Dispatcher:
                 f"the certificate of node {caller.node_id} has expired", remedy="Renew it, or join the node again."
             )
         if self.store.view.node(caller.node_id) is None:
-            raise PermissionDenied(f"node {caller.node_id} was removed from the cluster", remedy=NodeRemoved.remedy)
+            raise removed_caller(caller.node_id)
         self.nodes.beat(caller.node_id, session_id)
 
 

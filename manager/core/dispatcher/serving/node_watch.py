@@ -29,7 +29,11 @@ from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import FailedPrecondition, NodeRemoved, NotFound, Unavailable
+from pyswarm.proto.errors import (
+    FailedPrecondition,
+    Unavailable,
+    not_a_member,
+)
 from pyswarm.proto.model.objects import Node, NodeDescription
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import NodeState
@@ -255,7 +259,7 @@ class NodeWatch:
         Returns the session's id and its end signal. Raises NotFound for a node outside the cluster.
         """
         if self._store.view.node(node_id) is None:
-            raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
+            raise not_a_member(node_id)
         session_id = self._entropy.new_id()
         self.end(node_id)
         self._states.cancel(node_id)

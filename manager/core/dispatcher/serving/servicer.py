@@ -19,7 +19,11 @@ from pyswarm.manager.core.dispatcher.serving.identity_guard import DuplicateIden
 from pyswarm.manager.core.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.manager.core.dispatcher.serving.session import Session
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import InvalidArgument, NodeRemoved, NotFound, Unavailable
+from pyswarm.proto.errors import (
+    InvalidArgument,
+    Unavailable,
+    not_a_member,
+)
 from pyswarm.proto.model.objects import DOCKER_RUNTIME
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
@@ -73,7 +77,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         snapshot, node_id = self._dispatcher().store.view, current_caller().node_id
         node = snapshot.node(node_id)
         if node is None or snapshot.cluster is None:
-            raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
+            raise not_a_member(node_id)
         return pb.GetOwnNodeResponse(
             status=to_message(node.status, types_pb2.NodeStatus),
             description=to_message(node.description, types_pb2.NodeDescription),

@@ -21,7 +21,7 @@ from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, 
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import NodeRemoved, NotFound
+from pyswarm.proto.errors import not_a_member
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import Availability, TaskState, UpdateOrder
 
@@ -130,7 +130,7 @@ def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, no
     """
     node = snapshot.node(node_id)
     if node is None:
-        raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
+        raise not_a_member(node_id)
     is_drained = node.spec.availability is Availability.DRAIN
     # Only a timeout of 0 stops tasks whose cluster volumes are still being copied.
     aborts_copy = seconds == 0 and node.spec.drain_timeout_seconds and cluster_volumes_on(snapshot, node_id)
