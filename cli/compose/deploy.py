@@ -1,10 +1,13 @@
-"""The `deploy:` section of a service: mode, resources, restart, placement, update and rollback."""
+"""The `deploy:` section of a service: mode, resources, restart, placement, update and rollback.
 
-from dataclasses import dataclass
+Compose's `cpus`, `mem_limit`, `memswap_limit` and `pids_limit` are other spellings of `resources.limits`.
+"""
+
 from functools import partial
 
-from pyswarm.cli.compose.container_limits import with_container_limits
-from pyswarm.cli.compose.document import Scalar, Table, failure
+from msgspec.structs import replace
+
+from pyswarm.cli.compose.document import Scalar, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import (
     AUTOSCALE,
@@ -32,6 +35,7 @@ from pyswarm.proto.model.spec import (
     PRIORITY_MAX,
     Autoscale,
     CronSchedule,
+    EndpointSpec,
     GlobalJob,
     GlobalMode,
     MoveConfig,
@@ -40,6 +44,8 @@ from pyswarm.proto.model.spec import (
     ReplicatedMode,
     RestartPolicy,
     ServiceMode,
+    ServiceSpec,
+    TaskSpec,
     UpdateConfig,
 )
 from pyswarm.proto.model.states import (
@@ -50,14 +56,10 @@ from pyswarm.proto.model.states import (
     StableSlots,
     UpdateOrder,
     VolumePolicy,
+    keywords,
 )
 
 _MODES = {name: name for name in MODES}
-_CONDITIONS = {
-    "none": RestartCondition.NONE,
-    "on-failure": RestartCondition.ON_FAILURE,
-    "any": RestartCondition.ANY,
-}
 _RESTARTS = {
     "no": RestartCondition.NONE,
     "always": RestartCondition.ANY,
@@ -65,55 +67,28 @@ _RESTARTS = {
     "on-failure": RestartCondition.ON_FAILURE,
 }
 MAX_ATTEMPTS = 2**31 - 1
-_ACTIONS = {
-    "pause": FailureAction.PAUSE,
-    "continue": FailureAction.CONTINUE,
-    "rollback": FailureAction.ROLLBACK,
-    "retry": FailureAction.RETRY,
-}
-_CONCURRENCIES = {"forbid": Concurrency.FORBID, "allow": Concurrency.ALLOW, "replace": Concurrency.REPLACE}
-_STRATEGIES = {"spread": PlacementStrategy.SPREAD, "binpack": PlacementStrategy.BINPACK}
-_VOLUME_POLICIES = {"wait": VolumePolicy.WAIT, "empty": VolumePolicy.EMPTY}
-_STABLE_SLOTS = {"ordered": StableSlots.ORDERED, "parallel": StableSlots.PARALLEL}
-_ORDERS = {"stop-first": UpdateOrder.STOP_FIRST, "start-first": UpdateOrder.START_FIRST}
+
+_UNLIMITED = -1
 
 
-@dataclass(frozen=True)
-class Deployment:
-    """The parsed `deploy:` section, ready to go into a ServiceSpec."""
-
-    mode: ServiceMode
-    resources: ResourceRequirements
-    restart_policy: RestartPolicy
-    endpoint_mode: str
-    placement: Placement
-    update_config: UpdateConfig
-    rollback_config: UpdateConfig
-    move_config: MoveConfig
-    schedule: CronSchedule | None
-    volume_policy: VolumePolicy
-    autoscale: Autoscale | None
-    stable_slots: StableSlots
-    time_limit_seconds: float
-
-
-def deployment_of(service: Section, warnings: Warnings) -> Deployment:
-    """Return the service's deployment, with Swarm's defaults for missing keys. Raises InvalidStackFile."""
-    deploy = service.section("deploy")
-    deploy.check_keys(DEPLOY, warnings)
-    return Deployment(
+def deployment_of(service: Section, warnings: Warnings) -> ServiceSpec:
+    """Return a spec with only what `deploy:` sets, and Swarm's defaults for missing keys. Raises InvalidStackFile."""
+    deploy = service.checked_section("deploy", DEPLOY, warnings)
+    return ServiceSpec(
         mode=_mode(service, deploy),
-        resources=resources_of(deploy, service, warnings),
-        restart_policy=_restart_policy(service, deploy, warnings),
-        endpoint_mode=deploy.choice("endpoint_mode", {"vip": "vip", "dnsrr": "dnsrr"}, "vip"),
-        placement=_placement(service, deploy, warnings),
+        task_template=TaskSpec(
+            resources=resources_of(deploy, service, warnings),
+            restart_policy=_restart_policy(service, deploy, warnings),
+            placement=_placement(service, deploy, warnings),
+        ),
+        endpoint_spec=EndpointSpec(deploy.choice("endpoint_mode", {"vip": "vip", "dnsrr": "dnsrr"}, "vip")),
         update_config=_update_config(deploy, "update_config", warnings),
         rollback_config=_update_config(deploy, "rollback_config", warnings),
         move_config=_move_config(deploy, warnings),
         schedule=_schedule(deploy, warnings),
-        volume_policy=deploy.choice("volume_policy", _VOLUME_POLICIES, VolumePolicy.UNSET),
+        volume_policy=deploy.choice("volume_policy", keywords(VolumePolicy), VolumePolicy.UNSET),
         autoscale=_autoscale(deploy, warnings),
-        stable_slots=deploy.choice("stable_slots", _STABLE_SLOTS, StableSlots.UNSET),
+        stable_slots=deploy.choice("stable_slots", keywords(StableSlots), StableSlots.UNSET),
         time_limit_seconds=deploy.duration("time_limit", 0.0),
     )
 
@@ -159,8 +134,7 @@ def _replicas_key(service: Section, deploy: Section) -> tuple[Section, str]:
 def _autoscale(deploy: Section, warnings: Warnings) -> Autoscale | None:
     if deploy.get("autoscale") is None:
         return None
-    section = deploy.section("autoscale")
-    section.check_keys(AUTOSCALE, warnings)
+    section = deploy.checked_section("autoscale", AUTOSCALE, warnings)
     autoscale = Autoscale()
     for key in section.table.entries:
         if key in AUTOSCALE.all_keys:
@@ -170,14 +144,13 @@ def _autoscale(deploy: Section, warnings: Warnings) -> Autoscale | None:
 
 def resources_of(parent: Section, container: Section, warnings: Warnings) -> ResourceRequirements:
     """Parse the `resources` of `deploy` or of a companion, and the limits of `container`. Raises InvalidStackFile."""
-    resources = parent.section("resources")
-    resources.check_keys(RESOURCES, warnings)
+    resources = parent.checked_section("resources", RESOURCES, warnings)
     limits, reservations = resources.section("limits"), resources.section("reservations")
     limits.check_keys(LIMITS, warnings)
     reservations.check_keys(RESERVATIONS, warnings)
     own_limits = Resources(limits.cpus("cpus"), limits.size("memory"), _pids_limit(limits))
     return ResourceRequirements(
-        limits=with_container_limits(own_limits, container, limits.path),
+        limits=_with_container_limits(own_limits, container, limits.path),
         reservations=Resources(
             reservations.cpus("cpus"),
             reservations.size("memory"),
@@ -196,15 +169,9 @@ def _pids_limit(limits: Section) -> int:
 
 def _generic_resources(reservations: Section, warnings: Warnings) -> tuple[GenericResource, ...]:
     resources = []
-    for item in reservations.items("generic_resources"):
-        if not isinstance(item, Table):
-            raise reservations.type_error(
-                "generic_resources", item, "a list of `discrete_resource_spec: {kind, value}`"
-            )
-        entry = Section(item, reservations.name("generic_resources"))
-        entry.check_keys(GENERIC_RESOURCE, warnings)
-        discrete = entry.section("discrete_resource_spec")
-        discrete.check_keys(DISCRETE_RESOURCE, warnings)
+    expected = "`discrete_resource_spec: {kind, value}`"
+    for entry in reservations.checked_items("generic_resources", GENERIC_RESOURCE, warnings, expected=expected):
+        discrete = entry.checked_section("discrete_resource_spec", DISCRETE_RESOURCE, warnings)
         resources.append(GenericResource(discrete.text("kind"), discrete.integer("value", 1)))
     return tuple(resources)
 
@@ -218,11 +185,10 @@ def _restart_policy(service: Section, deploy: Section, warnings: Warnings) -> Re
         return _restart(service)
     if (restart := service.get("restart")) is not None:
         warnings.ignore(restart.location, service.name("restart"), "deploy.restart_policy takes precedence")
-    policy = deploy.section("restart_policy")
-    policy.check_keys(RESTART_POLICY, warnings)
+    policy = deploy.checked_section("restart_policy", RESTART_POLICY, warnings)
     default = RestartPolicy()
     return RestartPolicy(
-        condition=policy.choice("condition", _CONDITIONS, default.condition),
+        condition=policy.choice("condition", keywords(RestartCondition), default.condition),
         delay_seconds=policy.duration("delay", default.delay_seconds),
         max_attempts=policy.integer("max_attempts", default.max_attempts),
         window_seconds=policy.duration("window", default.window_seconds),
@@ -244,14 +210,11 @@ def _restart(service: Section) -> RestartPolicy:
 
 
 def _placement(service: Section, deploy: Section, warnings: Warnings) -> Placement:
-    placement = deploy.section("placement")
-    placement.check_keys(PLACEMENT, warnings)
+    placement = deploy.checked_section("placement", PLACEMENT, warnings)
     preferences = []
-    for item in placement.items("preferences"):
-        if not isinstance(item, Table):
-            raise placement.type_error("preferences", item, "a list of `spread: node.labels.NAME`")
-        preference = Section(item, placement.name("preferences"))
-        preference.check_keys(PREFERENCE, warnings)
+    for preference in placement.checked_items(
+        "preferences", PREFERENCE, warnings, expected="`spread: node.labels.NAME`"
+    ):
         preferences.append(preference.text("spread"))
         for warning in preference_warnings(preferences[-1:]):
             warnings.add(preference.location, "", warning)
@@ -260,7 +223,7 @@ def _placement(service: Section, deploy: Section, warnings: Warnings) -> Placeme
         preferences=label_preferences(preferences),
         max_replicas=placement.integer("max_replicas_per_node"),
         affinities=placement.texts("affinities"),
-        strategy=placement.choice("strategy", _STRATEGIES, Placement().strategy),
+        strategy=placement.choice("strategy", keywords(PlacementStrategy), Placement().strategy),
         priority=placement.integer("priority", minimum=-PRIORITY_MAX),
     )
 
@@ -276,10 +239,9 @@ def _platform_constraints(service: Section) -> tuple[str, ...]:
 
 
 def _update_config(deploy: Section, key: str, warnings: Warnings) -> UpdateConfig:
-    config = deploy.section(key)
-    config.check_keys(UPDATE_CONFIG, warnings)
+    config = deploy.checked_section(key, UPDATE_CONFIG, warnings)
     default = UpdateConfig()
-    action = config.choice("failure_action", _ACTIONS, default.failure_action)
+    action = config.choice("failure_action", keywords(FailureAction), default.failure_action)
     if key == "rollback_config" and action is FailureAction.ROLLBACK:
         action = FailureAction.PAUSE
         predicate = "rollback is treated as pause, as in Docker: a rollback is never rolled back"
@@ -290,19 +252,18 @@ def _update_config(deploy: Section, key: str, warnings: Warnings) -> UpdateConfi
         failure_action=action,
         monitor_seconds=config.duration("monitor", default.monitor_seconds),
         max_failure_ratio=config.ratio("max_failure_ratio"),
-        order=config.choice("order", _ORDERS, default.order),
+        order=config.choice("order", keywords(UpdateOrder), default.order),
         progress_deadline_seconds=config.duration("progress_deadline", default.progress_deadline_seconds),
         canary=config.texts("canary"),
     )
 
 
 def _move_config(deploy: Section, warnings: Warnings) -> MoveConfig:
-    config = deploy.section("move_config")
-    config.check_keys(MOVE_CONFIG, warnings)
+    config = deploy.checked_section("move_config", MOVE_CONFIG, warnings)
     default = MoveConfig()
     return MoveConfig(
         parallelism=config.integer("parallelism", default.parallelism),
-        order=config.choice("order", _ORDERS, default.order),
+        order=config.choice("order", keywords(UpdateOrder), default.order),
         rebalances=config.choice("rebalance", {"auto": True, "manual": False}, default.rebalances),
     )
 
@@ -310,15 +271,50 @@ def _move_config(deploy: Section, warnings: Warnings) -> MoveConfig:
 def _schedule(deploy: Section, warnings: Warnings) -> CronSchedule | None:
     if deploy.get("schedule") is None:
         return None
-    schedule = deploy.section("schedule")
-    schedule.check_keys(SCHEDULE, warnings)
+    schedule = deploy.checked_section("schedule", SCHEDULE, warnings)
     default = CronSchedule()
     return CronSchedule(
         expression=schedule.text("cron"),
         time_zone=schedule.text("time_zone", default.time_zone),
-        concurrency=schedule.choice("concurrency", _CONCURRENCIES, default.concurrency),
+        concurrency=schedule.choice("concurrency", keywords(Concurrency), default.concurrency),
         missed_run_window_seconds=schedule.duration("missed_run_window", default.missed_run_window_seconds),
         keep_completed=schedule.integer("keep_completed", default.keep_completed),
         keep_failed=schedule.integer("keep_failed", default.keep_failed),
         suspended=schedule.flag("suspend"),
     )
+
+
+def _with_container_limits(limits: Resources, container: Section, limits_path: str) -> Resources:
+    """Merge the container's limits into those from `limits_path`; 0 means unset. Raises InvalidStackFile."""
+
+    def merge(key: str, value: int, other: int) -> int:
+        if value and other and value != other:
+            message = f"{container.name(key)} contradicts {limits_path}"
+            raise failure(container.table.keys[key], message, "Remove one of the two.")
+        return value or other
+
+    pids = container.integer("pids_limit", minimum=_UNLIMITED)
+    memory_bytes = merge("mem_limit", container.size("mem_limit"), limits.memory_bytes)
+    return replace(
+        limits,
+        nano_cpus=merge("cpus", container.cpus("cpus"), limits.nano_cpus),
+        memory_bytes=memory_bytes,
+        pids=merge("pids_limit", PIDS_MAX if pids == _UNLIMITED else pids, limits.pids),
+        swap_bytes=_swap_bytes(container, memory_bytes),
+    )
+
+
+def _swap_bytes(container: Section, memory_bytes: int) -> int:
+    """Return the swap limit alone. `memswap_limit` is the sum of memory and swap."""
+    if container.text("memswap_limit") == str(_UNLIMITED):
+        return _UNLIMITED if memory_bytes else 0
+    total_bytes = container.size("memswap_limit")
+    if not total_bytes:
+        return 0
+    if not 0 < memory_bytes <= total_bytes:
+        raise failure(
+            container.table.keys["memswap_limit"],
+            f"{container.name('memswap_limit')} must be at least the memory limit, which must be set too",
+            "Set mem_limit, and give the sum of memory and swap here.",
+        )
+    return total_bytes - memory_bytes

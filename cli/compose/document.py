@@ -5,12 +5,13 @@ is a port, not 1342). A tree has no cycles, so its nodes are hidden from the gar
 walk a large one again and again while it is built.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from itertools import islice
 
 from msgspec import Struct
 
-from pyswarm.proto.errors import InvalidStackFile
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 
 EXPANDED_CHARACTERS_MAX = 16 * 1024**2
 """How much a file may grow by expanding aliases. The same limit applies separately to variables."""
@@ -66,6 +67,15 @@ Node = Scalar | Sequence | Table
 
 def failure(location: FilePosition, message: str, remedy: str = "") -> InvalidStackFile:
     return InvalidStackFile(f"{location}: {message}", remedy=remedy)
+
+
+@contextmanager
+def located(location: FilePosition, subject: str) -> Iterator[None]:
+    """Turn the InvalidArgument of a value's parser into an InvalidStackFile with this position and subject."""
+    try:
+        yield
+    except InvalidArgument as error:
+        raise failure(location, f"{subject}: {error.message}", error.remedy) from error
 
 
 def raise_together(errors: Iterable[InvalidStackFile]) -> None:

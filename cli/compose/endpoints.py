@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.compose.document import FilePosition, Node, Table, failure
+from pyswarm.cli.compose.document import FilePosition, Node, Table, failure, located
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import PORT
 from pyswarm.cli.compose.merge import drop_replaced
@@ -20,14 +20,11 @@ from pyswarm.common.values.ports import (
     port_range,
     without_address,
 )
-from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import PortConfig
-from pyswarm.proto.model.states import PublishMode
+from pyswarm.proto.model.states import PublishMode, keywords
 
 LOOPBACK_KEY = "x-loopback"
 """Makes a port's `host_ip` count, which Docker's `stack deploy` ignores. `pyswarm up` sets it."""
-
-_PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
 
 
 class RestrictedPort(Struct, frozen=True):
@@ -71,10 +68,8 @@ def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig
     if isinstance(node, Table):
         return _long_ports(Section(node, service.name("ports")), warnings)
     _, text = without_address(service.text_of("ports", node))
-    try:
+    with located(node.location, service.name("ports")):
         return parse_short_port(text)
-    except InvalidArgument as error:
-        raise failure(node.location, f"{service.name('ports')}: {error.message}", error.remedy) from error
 
 
 def _restricted(service: Section, entries: Iterable[tuple[Node, PortConfig]]) -> tuple[RestrictedPort, ...]:
@@ -91,15 +86,13 @@ def _address(service: Section, node: Node) -> str:
 
 def _long_ports(port: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     port.check_keys(PORT, warnings)
-    try:
+    with located(port.location, port.name("protocol")):
         protocol = check_protocol(port.text("protocol") or "tcp")
-    except InvalidArgument as error:
-        raise failure(port.location, f"{port.name('protocol')}: {error.message}", error.remedy) from error
     config = PortConfig(
         name=port.text("name"),
         protocol=protocol,
         target_port=_port_number(port, "target", minimum=1),
-        publish_mode=port.choice("mode", _PUBLISH_MODES, PublishMode.INGRESS),
+        publish_mode=port.choice("mode", keywords(PublishMode), PublishMode.INGRESS),
         host_ip=(port.text("host_ip") or LOOPBACK) if port.flag(LOOPBACK_KEY) else "",
     )
     return tuple(replace(config, published_port=number) for number in _published_numbers(port))

@@ -7,12 +7,11 @@ from collections.abc import Collection, Iterator, Mapping
 
 from msgspec import Struct
 
-from pyswarm.cli.compose.document import FilePosition, Sequence, Table, failure
+from pyswarm.cli.compose.document import FilePosition, Sequence, Table, failure, located
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import EXTERNAL, IPAM, NETWORK, SUBNET
 from pyswarm.cli.compose.reader import Section
 from pyswarm.common.validation.network import validate_network
-from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import BRIDGE, ENCRYPTED_OPTION, HOST, NONE, OVERLAY, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import STACK_LABEL
 
@@ -55,8 +54,7 @@ def declared_networks(top: Section, *, stack: str, warnings: Warnings) -> Mappin
     section = Section(Table({}, {}, top.location), "networks") if is_empty else top.section("networks")
     declared = {}
     for key in dict.fromkeys((*section.table.entries, DEFAULT)):
-        entry = section.section(key)
-        entry.check_keys(NETWORK, warnings)
+        entry = section.checked_section(key, NETWORK, warnings)
         is_external, legacy_name = _external(entry, warnings)
         name = entry.text("name") or legacy_name or (key if is_external else f"{stack}_{key}")
         declared[key] = DeclaredNetwork(name, is_external, entry, section.table.keys.get(key, top.location))
@@ -67,8 +65,7 @@ def _external(entry: Section, warnings: Warnings) -> tuple[bool, str]:
     """Return whether the network is external, and its name. `external: {name: …}` is the older syntax."""
     if not isinstance(entry.get("external"), Table):
         return entry.flag("external"), ""
-    external = entry.section("external")
-    external.check_keys(EXTERNAL, warnings)
+    external = entry.checked_section("external", EXTERNAL, warnings)
     name = external.text("name")
     if name and entry.text("name", name) != name:
         raise failure(external.location, f"{external.name('name')} contradicts {entry.name('name')}", "Remove one.")
@@ -93,7 +90,7 @@ def specs_of(
 
 def expected_spec(network: DeclaredNetwork) -> NetworkSpec:
     """Return a spec that says if an external network must be internal or encrypted. Raises InvalidStackFile."""
-    options = {ENCRYPTED_OPTION: ""} if ENCRYPTED_OPTION in texts_by_name(network.entry, "driver_opts") else {}
+    options = {ENCRYPTED_OPTION: ""} if ENCRYPTED_OPTION in network.entry.text_map("driver_opts") else {}
     return NetworkSpec(name=network.name, internal=network.entry.flag("internal"), options=options)
 
 
@@ -110,36 +107,28 @@ def _spec(network: DeclaredNetwork, stack: str, warnings: Warnings) -> NetworkSp
         raise failure(
             entry.table.keys["enable_ipv4"], message, "Remove it: with enable_ipv6, containers get both IPv4 and IPv6."
         )
-    ipam = entry.section(_key(entry, "ipam"))
-    ipam.check_keys(IPAM, warnings)
+    ipam = entry.checked_section(_key(entry, "ipam"), IPAM, warnings)
     if ipam.text("driver") not in ("", "default"):
         message = f"{ipam.name('driver')} is not supported: the managers allocate all addresses"
         raise failure(ipam.table.keys["driver"], message, "Remove it.")
     spec = NetworkSpec(
         name=network.name,
-        labels={**texts_by_name(entry, "labels"), STACK_LABEL: stack},
+        labels={**entry.text_map("labels"), STACK_LABEL: stack},
         driver=_driver(entry, warnings),
         options=_options(entry, warnings),
         internal=entry.flag("internal"),
         attachable=entry.flag("attachable"),
         ipv6=entry.flag(_key(entry, "enable_ipv6")),
         subnets=tuple(sorted(_subnets(ipam, warnings), key=lambda subnet: ":" in subnet.subnet)),
-        ipam_options=texts_by_name(ipam, "options"),
+        ipam_options=ipam.text_map("options"),
     )
-    try:
+    with located(network.location, entry.path):
         validate_network(spec)
-    except InvalidArgument as error:
-        raise failure(network.location, f"{entry.path}: {error.message}", error.remedy) from error
     return spec
 
 
 def _key(entry: Section, key: str) -> str:
     return EXTENSION_KEYS[key] if entry.get(EXTENSION_KEYS[key]) is not None else key
-
-
-def texts_by_name(section: Section, key: str) -> dict[str, str]:
-    """Return a mapping or a list of NAME=value; a name alone has an empty value. Raises InvalidStackFile."""
-    return {name: value or "" for name, value, _ in section.pairs(key)}
 
 
 def _driver(entry: Section, warnings: Warnings) -> str:
@@ -176,18 +165,16 @@ def _options(entry: Section, warnings: Warnings) -> dict[str, str]:
 
 
 def _subnets(ipam: Section, warnings: Warnings) -> Iterator[Subnet]:
-    for node in ipam.items("config"):
-        if not isinstance(node, Table):
-            raise ipam.type_error("config", node, "a list of mappings", "Write `- subnet: 10.20.0.0/20`.")
-        config = Section(node, ipam.name("config"))
-        config.check_keys(SUBNET, warnings)
+    for config in ipam.checked_items("config", SUBNET, warnings, remedy="Write `- subnet: 10.20.0.0/20`."):
         subnet = Subnet(
             config.text("subnet"),
             config.text("ip_range"),
             config.text("gateway"),
-            texts_by_name(config, "aux_addresses"),
+            config.text_map("aux_addresses"),
         )
         if subnet.subnet:
             yield subnet
         elif subnet != Subnet():
-            raise failure(node.location, f"{config.path} has no subnet", "Add the subnet that contains the addresses.")
+            raise failure(
+                config.location, f"{config.path} has no subnet", "Add the subnet that contains the addresses."
+            )

@@ -4,10 +4,11 @@ Docker's schema has fewer network keys than Compose. Keys that it would reject m
 and networks.py reads.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.networks import BRIDGE_OPTIONS, EXTENSION_KEYS
+from pyswarm.cli.compose.trees import with_entries
 from pyswarm.proto.model.networks import BRIDGE, OVERLAY
 
 
@@ -19,7 +20,7 @@ def with_networks_for_docker(top: Table) -> Table:
     if not isinstance(networks, Table):
         return top
     entries = {key: _network(node) if isinstance(node, Table) else node for key, node in networks.entries.items()}
-    return _with_entries(top, {"networks": _with_entries(networks, entries)})
+    return with_entries(top, {"networks": with_entries(networks, entries)})
 
 
 def _network(network: Table) -> Table:
@@ -34,12 +35,12 @@ def _network(network: Table) -> Table:
             for name, n in overlay_options.entries.items()
             if isinstance(n, Scalar) and n.is_null
         }
-        changed["driver_opts"] = _with_entries(overlay_options, empty)
+        changed["driver_opts"] = with_entries(overlay_options, empty)
     if "enable_ipv6" in values:
         changed[EXTENSION_KEYS["enable_ipv6"]] = values["enable_ipv6"]
     if isinstance(ipam := values.get("ipam"), Table) and (plain := _docker_ipam(ipam)) is not None:
         changed |= {"ipam": plain, EXTENSION_KEYS["ipam"]: ipam}
-    return _with_entries(_filter_keys(network, lambda key: key in values and not key.startswith("enable_ipv")), changed)
+    return with_entries(_filter_keys(network, lambda key: key in values and not key.startswith("enable_ipv")), changed)
 
 
 def _docker_ipam(ipam: Table) -> Table | None:
@@ -50,12 +51,8 @@ def _docker_ipam(ipam: Table) -> Table | None:
     if ipam.entries.keys() <= {"driver", "config"} and all(item.entries.keys() <= {"subnet"} for item in tables):
         return None
     subnets = Sequence(tuple(_filter_keys(item, lambda key: key == "subnet") for item in tables), ipam.location)
-    return _with_entries(_filter_keys(ipam, lambda key: key == "driver"), {"config": subnets})
+    return with_entries(_filter_keys(ipam, lambda key: key == "driver"), {"config": subnets})
 
 
 def _filter_keys(table: Table, is_kept: Callable[[str], bool]) -> Table:
     return Table({key: node for key, node in table.entries.items() if is_kept(key)}, table.keys, table.location)
-
-
-def _with_entries(table: Table, entries: Mapping[str, Node]) -> Table:
-    return Table({**table.entries, **entries}, {**dict.fromkeys(entries, table.location), **table.keys}, table.location)

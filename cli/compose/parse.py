@@ -11,13 +11,7 @@ from pyswarm.cli.compose.containers.companions import companion_entries, map_con
 from pyswarm.cli.compose.containers.mounts import MountSources
 from pyswarm.cli.compose.containers.variables import ReadText, with_env_files_inlined
 from pyswarm.cli.compose.dependencies import with_one_shot_restart_defaults, without_cycles
-from pyswarm.cli.compose.document import (
-    FilePosition,
-    Node,
-    Table,
-    failure,
-    raise_together,
-)
+from pyswarm.cli.compose.document import FilePosition, Node, Table, failure, located, raise_together
 from pyswarm.cli.compose.endpoints import RestrictedPort, restricted_ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
@@ -255,9 +249,7 @@ def _with_stack_names(spec: ServiceSpec, stack: str, names: Collection[str], sec
     placement = spec.task_template.placement
     if not placement.affinities:
         return spec
-    try:
+    with located(section.location, section.path):
         affinities = tuple(with_stack_name(text, stack=stack, services=names) for text in placement.affinities)
-    except InvalidArgument as error:
-        raise failure(section.location, f"{section.path}: {error.message}", error.remedy) from error
     template = replace(spec.task_template, placement=replace(placement, affinities=affinities))
     return replace(spec, task_template=template)

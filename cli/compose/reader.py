@@ -8,12 +8,12 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from difflib import get_close_matches
 from typing import TypeVar
 
-from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure, raise_together
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure, located, raise_together
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import KnownKeys
 from pyswarm.cli.flags.shell_words import split_words
 from pyswarm.common.values.units import parse_bytes, parse_long_duration, parse_nano_cpus
-from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.errors import InvalidStackFile
 
 T = TypeVar("T")
 
@@ -80,6 +80,28 @@ class Section:
         if not isinstance(node, Table):
             raise self.type_error(key, node, "a mapping")
         return Section(node, self.name(key))
+
+    def checked_section(self, key: str, known_keys: KnownKeys, warnings: Warnings) -> "Section":
+        section = self.section(key)
+        section.check_keys(known_keys, warnings)
+        return section
+
+    def checked_items(
+        self, key: str, known_keys: KnownKeys, warnings: Warnings, *, expected: str = "mappings", remedy: str = ""
+    ) -> Iterator["Section"]:
+        """Yield the mappings in the list under `key`. `expected` and `remedy` are for an item of another type."""
+        for item in self.items(key):
+            if not isinstance(item, Table):
+                raise self.type_error(key, item, f"a list of {expected}", remedy)
+            section = Section(item, self.name(key))
+            section.check_keys(known_keys, warnings)
+            yield section
+
+    def options_by_name(self, key: str) -> dict[str, "Section"]:
+        """Return a mapping of names to options, or a list of names without options, as for `depends_on`."""
+        if isinstance(node := self.get(key), Table):
+            return {name: self.section(key).section(name) for name in node.entries}
+        return {self.text_of(key, i): Section(Table({}, {}, i.location), self.name(key)) for i in self.items(key)}
 
     def items(self, key: str) -> tuple[Node, ...]:
         node = self.get(key)
@@ -164,10 +186,8 @@ class Section:
             return default
         if not isinstance(node, Scalar):
             raise self.type_error(key, node, "a single value")
-        try:
+        with located(node.location, self.name(key)):
             return parse(node.text)
-        except InvalidArgument as error:
-            raise failure(node.location, f"{self.name(key)}: {error.message}", error.remedy) from error
 
     def words(self, key: str) -> tuple[str, ...]:
         """Return a command: a list unchanged, or a string split into words as by a shell."""
@@ -210,6 +230,10 @@ class Section:
                 raise self.type_error(key, item, "NAME=value")
             pairs.append((name, value if equals else None, item.location))
         return tuple(pairs)
+
+    def text_map(self, key: str) -> dict[str, str]:
+        """Return `pairs` as a mapping; a name alone has an empty value."""
+        return {name: value or "" for name, value, _ in self.pairs(key)}
 
     def _pair_value(self, key: str, name: str, value: Node) -> str | None:
         if isinstance(value, Scalar) and value.is_null:

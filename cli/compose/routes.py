@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.cli.compose.document import Node, Scalar, Table, failure
+from pyswarm.cli.compose.document import Node, Scalar, Table, failure, located
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import PORT, ROUTE
 from pyswarm.cli.compose.merge import drop_replaced
@@ -24,7 +24,6 @@ from pyswarm.common.values.routes import (
     parse_target_port,
     route_key,
 )
-from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.routes import ResponseHeader, Route, RouteOptions
 
 _ROUTE_ONLY_KEYS = ROUTE.supported - PORT.all_keys
@@ -71,10 +70,8 @@ def read_route(node: Node, path: str, warnings: Warnings) -> Route:
     if isinstance(node, Table):
         return _long_route(Section(node, path), warnings)
     assert isinstance(node, Scalar)
-    try:
+    with located(node.location, path):
         return parse_short_route(node.text)
-    except InvalidArgument as error:
-        raise failure(node.location, f"{path}: {error.message}", error.remedy) from error
 
 
 def _long_route(entry: Section, warnings: Warnings) -> Route:
@@ -113,9 +110,7 @@ def _options(entry: Section) -> RouteOptions:
     networks = []
     for item in entry.items("allow"):
         text = entry.text_of("allow", item)
-        try:
+        with located(item.location, entry.name("allow")):
             networks.append(parse_network(text))
-        except InvalidArgument as error:
-            raise failure(item.location, f"{entry.name('allow')}: {error.message}", error.remedy) from error
     headers = tuple(ResponseHeader(name, value or "") for name, value, _ in entry.pairs("response_headers"))
     return RouteOptions(allow=tuple(dict.fromkeys(networks)), response_headers=headers, **values)

@@ -50,8 +50,7 @@ def declared_payloads(
     section = top.section(kind)
     names, to_create = {}, []
     for key in section.table.entries:
-        entry = section.section(key)
-        entry.check_keys(PAYLOAD, warnings)
+        entry = section.checked_section(key, PAYLOAD, warnings)
         external, external_name = is_external(entry), legacy_external_name(entry)
         name = entry.text("name") or external_name or (key if external else f"{stack}_{key}")
         names[key] = name
@@ -71,7 +70,7 @@ def _ignore_sources(entry: Section, warnings: Warnings) -> None:
 
 
 def _stack_data(entry: Section, name: str, stack: str, environment: Mapping[str, str]) -> StackData:
-    labels = {**{label: value or "" for label, value, _ in entry.pairs("labels")}, STACK_LABEL: stack}
+    labels = {**entry.text_map("labels"), STACK_LABEL: stack}
     sources = [key for key in _SOURCES if entry.get(key) is not None]
     if len(sources) != 1:
         problem = "no file, content or environment" if not sources else f"both {sources[0]} and {sources[1]}"

@@ -9,21 +9,19 @@ from pyswarm.cli.compose.containers.container import ContainerContext, container
 from pyswarm.cli.compose.containers.host_settings import hosts_of, string_or_list, sysctls_of
 from pyswarm.cli.compose.containers.label_placeholders import expand_label_placeholders
 from pyswarm.cli.compose.dependencies import dependencies_of
-from pyswarm.cli.compose.deploy import Deployment, deployment_of
-from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.deploy import deployment_of
+from pyswarm.cli.compose.document import failure, located
 from pyswarm.cli.compose.endpoints import ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import CREDENTIAL_SPEC, LOGGING, SERVICE
-from pyswarm.cli.compose.networks import texts_by_name
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.routes import routes_of
 from pyswarm.cli.flags.update_order import with_default_order
 from pyswarm.common.rules.windows import credential_spec_of, parse_isolation
 from pyswarm.common.specs.gpu_reservations import with_gpus_reserved
 from pyswarm.common.values.object_name import stack_service_name
-from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import NetworkReference
-from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, LogDriver, ServiceSpec, TaskSpec
+from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, LogDriver, ServiceSpec
 
 
 class StackContext(ContainerContext, frozen=True):
@@ -45,34 +43,24 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
     main = _main_container(service, context, warnings)
     companions = companions_of(service, main, context, warnings, has_one_task=_has_at_most_one_task(deployment))
     labels = labels_of(service.section("deploy"), context.stack)
-    task = TaskSpec(
+    task = replace(
+        deployment.task_template,
         container_spec=main,
         companions=companions,
         # Without companions the name is unused, and setting it would exclude nodes with an older agent.
         main_container=service.text("main_container") if companions else "",
         fs_group="" if service.get("fs_group") is None else str(service.integer("fs_group")),
-        resources=deployment.resources,
-        restart_policy=deployment.restart_policy,
-        placement=deployment.placement,
         log_driver=_log_driver(service, warnings),
         networks=context.networks[name],
     )
-    spec = ServiceSpec(
+    spec = replace(
+        deployment,
         name=stack_service_name(context.stack, name),
         labels=labels,
         task_template=with_gpus_reserved(expand_label_placeholders(task, labels, service, warnings)),
-        mode=deployment.mode,
-        update_config=deployment.update_config,
-        rollback_config=deployment.rollback_config,
-        move_config=deployment.move_config,
-        schedule=deployment.schedule,
-        volume_policy=deployment.volume_policy,
-        autoscale=deployment.autoscale,
-        stable_slots=deployment.stable_slots,
-        time_limit_seconds=deployment.time_limit_seconds,
         depends_on=dependencies_of(service, stack=context.stack, services=context.services, warnings=warnings),
         endpoint_spec=EndpointSpec(
-            mode=deployment.endpoint_mode,
+            mode=deployment.endpoint_spec.mode,
             ports=ports_of(service, warnings),
             routes=routes_of(service, context.secrets, warnings),
         ),
@@ -102,13 +90,11 @@ def _main_container(service: Section, context: StackContext, warnings: Warnings)
 def _credential_spec(section: Section, warnings: Warnings) -> str:
     section.check_keys(CREDENTIAL_SPEC, warnings)
     file, registry = section.text("file"), section.text("registry")
-    try:
+    with located(section.location, section.path):
         return credential_spec_of(file=file, registry=registry)
-    except InvalidArgument as error:
-        raise failure(section.location, f"{section.path}: {error.message}", error.remedy) from error
 
 
-def _has_at_most_one_task(deployment: Deployment) -> bool:
+def _has_at_most_one_task(deployment: ServiceSpec) -> bool:
     mode = deployment.mode
     if mode.replicated_job is not None:
         return mode.replicated_job.total_completions <= 1
@@ -119,6 +105,5 @@ def _has_at_most_one_task(deployment: Deployment) -> bool:
 
 def _log_driver(service: Section, warnings: Warnings) -> LogDriver:
     """Parse `logging:`. Spec validation checks the driver and its options. Raises InvalidStackFile."""
-    section = service.section("logging")
-    section.check_keys(LOGGING, warnings)
-    return LogDriver(name=section.text("driver"), options=texts_by_name(section, "options"))
+    section = service.checked_section("logging", LOGGING, warnings)
+    return LogDriver(name=section.text("driver"), options=section.text_map("options"))

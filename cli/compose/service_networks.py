@@ -20,7 +20,6 @@ from pyswarm.cli.compose.networks import (
     declared_networks,
     expected_spec,
     specs_of,
-    texts_by_name,
 )
 from pyswarm.cli.compose.reader import Section, did_you_mean
 from pyswarm.common.specs.replica_alias import without_condition
@@ -201,7 +200,7 @@ def _network_uses(
                 service.ignore("ports", "on the host network, the container's ports are the node's", warnings)
             return {network: NetworkReference(network_name=network, port_map=tuple(_port_map(use)))}
         existing = uses.get(network, NetworkReference(network_name=network))
-        options = {**existing.options, **texts_by_name(use, "driver_opts")}
+        options = {**existing.options, **use.text_map("driver_opts")}
         ready_aliases = tuple(dict.fromkeys((*existing.ready_aliases, *use.texts("ready_aliases"))))
         task_aliases = tuple(dict.fromkeys((*existing.task_aliases, *use.texts("task_aliases"))))
         # A headless Kubernetes Service often has its workload's name, which must not also lead to the virtual IP.

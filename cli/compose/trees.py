@@ -1,6 +1,6 @@
 """Return changed copies of parts of the document tree, keeping the positions of everything else."""
 
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Container, Hashable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -37,11 +37,6 @@ def services_of(top: Table) -> dict[str, Section]:
 def with_services(top: Table, services: Mapping[str, Table]) -> Table:
     """Add or replace services."""
     return with_entries(top, {"services": with_entries(Section(top, "").section("services").table, services)})
-
-
-def map_services(top: Table, change: Callable[[Section], Table]) -> Table:
-    """Apply `change` to each service. Raises InvalidStackFile."""
-    return with_services(top, {name: change(service) for name, service in services_of(top).items()})
 
 
 def map_at(table: Table, path: str, change: Callable[[Node], Node]) -> Table:
@@ -82,3 +77,18 @@ def text_at(node: Node, path: str = "") -> str:
     """Return the text at a path, or "" if there is none. For passes that leave type errors to the parser."""
     value = next(nodes_at(node, path), None)
     return value.text if isinstance(value, Scalar) and not value.is_null else ""
+
+
+def scalars_in(node: Node) -> Iterator[Scalar]:
+    if isinstance(node, Scalar):
+        yield node
+    else:
+        for child in node.items if isinstance(node, Sequence) else node.entries.values():
+            yield from scalars_in(child)
+
+
+def content_of(node: Node) -> Hashable:
+    """Return a value that is equal for nodes that differ only in their positions."""
+    if isinstance(node, Table):
+        return frozenset((key, content_of(value)) for key, value in node.entries.items())
+    return node.text if isinstance(node, Scalar) else tuple(map(content_of, node.items))

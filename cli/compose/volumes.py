@@ -7,7 +7,7 @@ separate copies.
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.document import failure, located
 from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import VOLUME
@@ -47,14 +47,11 @@ def volumes_of(top: Section, *, stack: str, warnings: Warnings) -> Volumes:
 
 
 def _volume(section: Section, key: str, stack: str, warnings: Warnings) -> DeclaredVolume:
-    entry = section.section(key)
-    entry.check_keys(VOLUME, warnings)
+    entry = section.checked_section(key, VOLUME, warnings)
     name = name_in_cluster(entry, key=key, stack=stack)
     if not has_placeholder(name):  # otherwise it is validated with the service
-        try:
+        with located(section.table.keys[key], entry.path):
             check_volume_name(name)
-        except InvalidArgument as error:
-            raise failure(section.table.keys[key], f"{entry.path}: {error.message}", error.remedy) from error
     if is_external(entry):
         _check_external(entry, warnings)
         spec = EXISTING_VOLUME if entry.text("driver") == CLUSTER else None
@@ -74,7 +71,7 @@ def _check_external(entry: Section, warnings: Warnings) -> None:
 
 
 def _volume_spec(entry: Section) -> VolumeSpec:
-    options, labels = ({name: text or "" for name, text, _ in entry.pairs(key)} for key in ("driver_opts", "labels"))
+    options, labels = (entry.text_map(key) for key in ("driver_opts", "labels"))
     driver = entry.text("driver")
     try:
         problems = cluster_option_problems(options) if driver == CLUSTER else volume_problems(driver, options)

@@ -5,7 +5,21 @@ from collections.abc import Mapping
 from pyswarm.cli.kubernetes import kinds, selectors
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.network import ingress, policies, services
-from pyswarm.cli.kubernetes.pod import POD_TABLES
+from pyswarm.cli.kubernetes.pod import (
+    containers,
+    downward_api,
+    environment,
+    lifecycle,
+    network,
+    placement,
+    pod_spec,
+    probes,
+    projections,
+    resources,
+    security,
+    volume_mounts,
+    volumes,
+)
 from pyswarm.cli.kubernetes.storage import claims
 from pyswarm.cli.kubernetes.workloads import api_access, autoscalers, rollout, tables
 
@@ -22,7 +36,11 @@ def _is_specific_table(value: object) -> bool:
 TABLES: Mapping[str, tuple[Fields, ...]] = {
     "All objects": (kinds.METADATA, *_tables_of(selectors)),
     "Workloads": _tables_of(tables),
-    "Pods": POD_TABLES,
+    "Pods": (
+        pod_spec.POD_SPEC,
+        *_tables_of(containers, environment, downward_api, probes, lifecycle, resources, security),
+        *_tables_of(volume_mounts, volumes, projections, network, placement),
+    ),
     "Services, Ingresses and network policies": _tables_of(services, ingress, policies),
     "ConfigMaps, Secrets and claims": (kinds.CONFIG_MAP, kinds.SECRET, *_tables_of(claims)),
     "Autoscalers, disruption budgets and role bindings": _tables_of(autoscalers, rollout, api_access),

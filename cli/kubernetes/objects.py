@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.loader.documents import HELM_PULL_KEYS
 from pyswarm.cli.compose.reader import describe
+from pyswarm.cli.compose.trees import content_of
 from pyswarm.cli.kubernetes.kinds import KINDS, METADATA, WORKLOAD_KINDS
 from pyswarm.cli.kubernetes.reader import Reader, suggestion
 from pyswarm.cli.kubernetes.report import Report
@@ -254,10 +255,4 @@ def _definition(manifest: Manifest) -> object:
     """Return what must be equal in two copies of an object. Charts repeat a ConfigMap or Secret as a hook."""
     has_effective_metadata = manifest.kind not in _ACCESS_KINDS and manifest.kind not in ("ConfigMap", "Secret")
     entries = manifest.root.table.entries
-    return {key: _content(value) for key, value in entries.items() if key != "metadata" or has_effective_metadata}
-
-
-def _content(node: Node) -> object:
-    if isinstance(node, Table):
-        return {key: _content(value) for key, value in node.entries.items()}
-    return [_content(item) for item in node.items] if isinstance(node, Sequence) else node.text
+    return {key: content_of(value) for key, value in entries.items() if key != "metadata" or has_effective_metadata}

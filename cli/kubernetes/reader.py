@@ -130,6 +130,15 @@ class Reader:
                 self._item_error(key, index, item, "a mapping")
         return children
 
+    def one_of(self, keys: tuple[str, ...]) -> str:
+        """Return the one key of a union that is set. If there is none or several, report an error and return ""."""
+        present = [key for key in keys if self.has(key)]
+        if len(present) > 1:
+            self.error(present[1], f"cannot be combined with {present[0]}", "Remove one of them.")
+        elif not present:
+            self.error("", f"has none of {', '.join(keys)}", "Add one of them.")
+        return present[0] if len(present) == 1 else ""
+
     def text(self, key: str, default: str = "") -> str:
         """Return a string. An unquoted number or boolean is taken as it is written."""
         node = self.get(key)

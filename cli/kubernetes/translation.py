@@ -15,7 +15,7 @@ from pyswarm.cli.kubernetes.network.routes import direct_ports, ingress_routes
 from pyswarm.cli.kubernetes.network.services import KubernetesService, attachments, read_services, service_variables
 from pyswarm.cli.kubernetes.nodes import Value, node, table
 from pyswarm.cli.kubernetes.objects import Manifests, collect
-from pyswarm.cli.kubernetes.pod import translate_pod
+from pyswarm.cli.kubernetes.pod.pod_spec import translate_pod
 from pyswarm.cli.kubernetes.pod_interface import Pod, PodContext
 from pyswarm.cli.kubernetes.report import Report
 from pyswarm.cli.kubernetes.selectors import PodIndex

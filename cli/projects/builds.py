@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.containers.host_settings import ulimits_of
-from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure, located
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import KnownKeys
 from pyswarm.cli.compose.project.model import Project
@@ -199,7 +199,7 @@ class _Parser:
             named_contexts=self._named_contexts(),
             arguments={name: value for name, value in sorted(arguments.items()) if value is not None},
             target=build.text("target"),
-            labels=dict(sorted({name: value or "" for name, value, _ in build.pairs("labels")}.items())),
+            labels=dict(sorted(build.text_map("labels").items())),
             platform=self._platform(),
             network=self._network(),
             extra_hosts=self._extra_hosts(),
@@ -244,10 +244,8 @@ class _Parser:
             if source.startswith(SERVICE):
                 contexts[name] = self._service_context(source.removeprefix(SERVICE), subject, location)
                 continue
-            try:
+            with located(location, subject):
                 contexts[name] = source if source.startswith(IMAGE) else self._context(source)
-            except InvalidArgument as error:
-                raise failure(location, f"{subject}: {error.message}", error.remedy) from error
         return contexts
 
     def _service_context(self, key: str, subject: str, location: FilePosition) -> str:
@@ -287,10 +285,8 @@ class _Parser:
             entries = [(self._build.text_of("extra_hosts", item), item.location) for item in items]
         hosts = []
         for text, location in entries:
-            try:
+            with located(location, self._build.name("extra_hosts")):
                 hosts.append(extra_host(text))
-            except InvalidArgument as error:
-                raise failure(location, f"{self._build.name('extra_hosts')}: {error.message}", error.remedy) from error
         return tuple(hosts)
 
     def _text_or_list(self, key: str) -> tuple[str, ...]:

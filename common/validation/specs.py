@@ -24,7 +24,6 @@ from pyswarm.common.specs.constraint import parse_constraint, parse_preference
 from pyswarm.common.specs.gpu_reservations import task_problems
 from pyswarm.common.specs.log_settings import log_driver_problems
 from pyswarm.common.template.spec_texts import ordinal_problems
-from pyswarm.common.validation.cluster_mounts import cluster_use_problems
 from pyswarm.common.validation.companions import companions_problems
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
@@ -32,8 +31,7 @@ from pyswarm.common.validation.network import data_path_problems
 from pyswarm.common.validation.network_attachments import reference_problems
 from pyswarm.common.validation.resources import requirement_problems
 from pyswarm.common.validation.routes import routes_problems
-from pyswarm.common.validation.single_node import single_node_problems
-from pyswarm.common.validation.task_volumes import task_volume_problems
+from pyswarm.common.validation.volumes import cluster_use_problems, single_node_problems, task_volume_problems
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.common.values.ports import is_loopback_ipv4

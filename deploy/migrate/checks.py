@@ -20,9 +20,11 @@ def select_groups(plan: Plan, names: Sequence[str]) -> list[Group]:
     members = sorted(member for group in plan.groups for member in group.members)
     if unknown := [name for name in names if name not in members]:
         raise NotFound(
-            f"Docker has no stack, Compose project or service without a stack named {', '.join(unknown)}",
-            remedy=f"These machines have: {', '.join(members) or 'none'}. Name the other machines with --machine. "
-            "After `pyswarm migrate finish`, nothing can go back.",
+            f"cannot move {', '.join(unknown)}: Docker has no stack, Compose project or service of that name on the "
+            "given machines",
+            remedy=f"Choose from: {', '.join(members) or 'none'}. For a service in a stack, name the stack. "
+            "If it runs on other machines, add them with --machine. "
+            "After `pyswarm migrate finish`, `back` is no longer possible.",
         )
     return [group for group in plan.groups if not names or set(names) & set(group.members)]
 

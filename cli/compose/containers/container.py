@@ -13,7 +13,6 @@ from pyswarm.cli.compose.containers.variables import ReadText, secret_variables_
 from pyswarm.cli.compose.document import failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.interpolation import IgnoredDotEnv
-from pyswarm.cli.compose.networks import texts_by_name
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, configs_used, secrets_used
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -90,4 +89,4 @@ def _command_line(section: Section, warnings: Warnings) -> tuple[tuple[str, ...]
 
 
 def labels_of(section: Section, stack: str) -> dict[str, str]:
-    return {**texts_by_name(section, "labels"), STACK_LABEL: stack}
+    return {**section.text_map("labels"), STACK_LABEL: stack}

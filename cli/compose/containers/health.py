@@ -10,8 +10,7 @@ from pyswarm.proto.model.spec import HealthConfig
 
 def check_of(service: Section, key: str, warnings: Warnings) -> HealthConfig:
     """Return the check under `key`. Raises InvalidStackFile."""
-    section = service.section(key)
-    section.check_keys(HEALTHCHECK, warnings)
+    section = service.checked_section(key, HEALTHCHECK, warnings)
     test = _test(section)
     if section.flag("disable"):
         return HealthConfig(test=("NONE",))

@@ -42,8 +42,7 @@ def _ulimit(section: Section, name: str, node: Node, warnings: Warnings) -> Ulim
     if isinstance(node, Scalar):
         value = section.integer(name, minimum=-1)
         return Ulimit(name, value, value)
-    limit = section.section(name)
-    limit.check_keys(ULIMIT, warnings)
+    limit = section.checked_section(name, ULIMIT, warnings)
     if limit.get("soft") is None or limit.get("hard") is None:
         raise failure(limit.location, f"{limit.path} needs soft and hard", "Set both, or write a single number.")
     return Ulimit(name, limit.integer("soft", minimum=-1), limit.integer("hard", minimum=-1))

@@ -1,14 +1,11 @@
 """Parse a service's `volumes:` and `tmpfs:`. `volumes.py` parses the top-level volume definitions."""
 
 import posixpath
-from collections.abc import Callable
-from functools import partial
-from typing import TypeVar
 
 from msgspec import Struct
 
 from pyswarm.cli.compose.containers.host_settings import string_or_list
-from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure, located
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import BIND, IMAGE_MOUNT, MOUNT, TASK_VOLUME, TMPFS, VOLUME_OPTIONS
 from pyswarm.cli.compose.merge import drop_replaced
@@ -19,11 +16,9 @@ from pyswarm.common.rules.windows import check_named_pipe, is_windows_path, spli
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.specs.mount_text import PROPAGATIONS, tmpfs_mount, with_recursion, with_service_propagation
 from pyswarm.common.specs.volume_options import EXISTING_VOLUME
-from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType
-
-T = TypeVar("T")
 
 WRITABLE_KEY = "x-writable"
 SEED_KEY = "x-seed"
@@ -81,15 +76,8 @@ def _tmpfs(location: FilePosition, path: str, text: str) -> Mount:
     if not target.startswith("/"):
         raise failure(location, f'{path}: "{text}" is not absolute', "Write /path/in/container.")
     extra = [option for option in options.split(",") if option not in _TMPFS_DEFAULTS]
-    return _parse_at(location, path, lambda dest: tmpfs_mount(dest, extra), target)
-
-
-def _parse_at(location: FilePosition, path: str, parse: Callable[[str], T], text: str) -> T:
-    """Return `parse(text)`. Raises InvalidStackFile with the location."""
-    try:
-        return parse(text)
-    except InvalidArgument as error:
-        raise failure(location, f"{path}: {error.message}", error.remedy) from error
+    with located(location, path):
+        return tmpfs_mount(target, extra)
 
 
 def _mount(service: Section, node: Node, sources: MountSources, warnings: Warnings) -> Mount:
@@ -105,7 +93,8 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
     mount_type = mount.choice("type", _TYPES, MountType.BIND)
     source, target, source_node = mount.text("source"), mount.text("target"), mount.get("source")
     if mount.text("type") == "npipe":
-        _parse_at(mount.location, mount.path, check_named_pipe, source)
+        with located(mount.location, mount.path):
+            check_named_pipe(source)
     if not _is_absolute(target):
         raise failure(mount.location, f"{mount.path} needs an absolute target", "Write target: /path/in/container.")
     tmpfs, options, bind = mount.section("tmpfs"), mount.section("volume"), mount.section("bind")
@@ -159,12 +148,12 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
         or any(section.flag(EXCLUSIVE_KEY) for section in (mount, options, bind)),
         single_node=is_single_node or mount.flag(SINGLE_NODE_KEY) or options.flag(SINGLE_NODE_KEY),
     )
-    parsed = _parse_at(
-        bind.location, bind.name("recursive"), partial(with_recursion, parsed), bind.text("recursive", "enabled")
-    )
-    return _parse_at(
-        bind.location, bind.name("propagation"), partial(with_service_propagation, parsed), bind.text("propagation")
-    )
+    recursive = bind.text("recursive", "enabled")
+    with located(bind.location, bind.name("recursive")):
+        parsed = with_recursion(parsed, recursive)
+    propagation = bind.text("propagation")
+    with located(bind.location, bind.name("propagation")):
+        return with_service_propagation(parsed, propagation)
 
 
 def _check_image_keys(mount: Section, mount_type: MountType) -> None:

@@ -134,15 +134,14 @@ def _requests(section: Section, key: str, warnings: Warnings) -> Iterator[Device
         if count := _count(section, key):
             yield DeviceRequest(count=count, capabilities=(GPU,))
         return
-    for entry in _entries(section, key):
-        entry.check_keys(DEVICE_REQUEST, warnings)
+    for entry in section.checked_items(key, DEVICE_REQUEST, warnings):
         driver, ids, caps = entry.text("driver"), entry.texts("device_ids"), entry.texts("capabilities")
         if key != "gpus" and not caps:
             raise failure(entry.location, f"{entry.path} needs capabilities", "Write capabilities: [gpu].")
         if driver == CDI and not ids:
             raise failure(entry.location, f"{entry.path} has no device IDs", "Write device_ids: [VENDOR/CLASS=NAME].")
         count = _count(entry, "count") if entry.get("count") is not None else 0 if ids else ALL_DEVICES
-        options = {name: value or "" for name, value, _ in entry.pairs("options")}
+        options = entry.text_map("options")
         if count or ids:
             yield DeviceRequest(driver, count, ids, tuple(dict.fromkeys((*caps, *[GPU] * (key == "gpus")))), options)
 
@@ -155,15 +154,12 @@ def _count(section: Section, key: str) -> int:
 
 
 def _tuning(service: Section, tuning: Tuning, warnings: Warnings) -> Tuning:
-    blkio = service.section("blkio_config")
-    blkio.check_keys(BLKIO, warnings)
+    blkio = service.checked_section("blkio_config", BLKIO, warnings)
     limits = []
-    for entry in _entries(blkio, "weight_device"):
-        entry.check_keys(BLKIO_WEIGHT, warnings)
+    for entry in blkio.checked_items("weight_device", BLKIO_WEIGHT, warnings):
         limits.append(DeviceLimits(entry.text("path"), weight=entry.integer("weight")))
     for key, member in _RATES.items():
-        for entry in _entries(blkio, key):
-            entry.check_keys(BLKIO_RATE, warnings)
+        for entry in blkio.checked_items(key, BLKIO_RATE, warnings):
             rate = entry.size("rate") if key.endswith("bps") else entry.integer("rate")
             limits.append(replace(DeviceLimits(entry.text("path")), **{member: rate}))
     swappiness = service.integer("mem_swappiness", -1, minimum=-1)
@@ -187,10 +183,3 @@ def _microseconds(service: Section, key: str) -> int:
     """Return a duration in microseconds, which is also the unit of a bare number."""
     has_unit = service.text(key).strip()[-1:].isalpha()
     return round(service.duration(key) * 1e6) if has_unit else service.integer(key, minimum=-1)
-
-
-def _entries(section: Section, key: str) -> Iterator[Section]:
-    for item in section.items(key):
-        if not isinstance(item, Table):
-            raise section.type_error(key, item, "a list of mappings")
-        yield Section(item, section.name(key))

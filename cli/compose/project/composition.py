@@ -19,7 +19,6 @@ from pyswarm.cli.compose.project.merging import (
     Document,
     apply_tags,
     canonical,
-    content_of,
     merge_documents,
     merge_services,
     removals_below,
@@ -28,6 +27,7 @@ from pyswarm.cli.compose.project.paths import is_remote, joined, rebased
 from pyswarm.cli.compose.project.sources import NESTING_MAX, Sources
 from pyswarm.cli.compose.reader import Section, did_you_mean
 from pyswarm.cli.compose.trees import (
+    content_of,
     map_at,
     services_of,
     table_node,

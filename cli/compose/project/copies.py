@@ -8,12 +8,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
 from pyswarm.cli.compose.external import is_external, name_in_cluster
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.reader import Section
-from pyswarm.cli.compose.trees import map_at, nodes_at, text_at, with_entries, without_keys
+from pyswarm.cli.compose.trees import map_at, nodes_at, scalars_in, text_at, with_entries, without_keys
 from pyswarm.proto.model.networks import BUILT_IN, HOST
 from pyswarm.proto.model.users import UserSpec
 
@@ -133,18 +133,12 @@ def _without_subnets(tree: Table, in_use: NamesInUse, reason: str, warnings: War
     addresses: list[str] = []
     tree = map_at(_with_changed_entries(tree, "networks", changes), "services.*.networks", without_addresses)
     for address in filter(None, addresses):
-        if scalar := next((item for item in _scalars(tree.entries["services"]) if _mentions(item.text, address)), None):
+        if scalar := next(
+            (item for item in scalars_in(tree.entries["services"]) if _mentions(item.text, address)), None
+        ):
             message = f"the fixed address {address} is used here, but no service can have it: {reason}"
             raise failure(scalar.location, message, "Use the name of that service instead of its address.")
     return tree
-
-
-def _scalars(node: Node) -> Iterator[Scalar]:
-    if isinstance(node, Scalar):
-        yield node
-    else:
-        for child in node.items if isinstance(node, Sequence) else node.entries.values():
-            yield from _scalars(child)
 
 
 def _check_devices(top: Section, stack: str, in_use: NamesInUse) -> None:

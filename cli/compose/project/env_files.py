@@ -5,13 +5,12 @@ from functools import partial
 
 from pyswarm.cli.compose.containers.companions import map_container_tables
 from pyswarm.cli.compose.containers.variables import env_file_entry
-from pyswarm.cli.compose.document import Node, Scalar, Table, failure
+from pyswarm.cli.compose.document import Node, Scalar, Table, located
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.project.sources import Sources
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.trees import map_at, text_at, text_node, with_entries, without_keys
 from pyswarm.cli.flags.env_file import parse_env_file
-from pyswarm.proto.errors import InvalidArgument
 
 
 def with_files_inlined(top: Table, environment: Mapping[str, str], sources: Sources) -> Table:
@@ -74,10 +73,8 @@ def _variables(container: Section, environment: Mapping[str, str], sources: Sour
 
 
 def _raw_values(container: Section, item: Node, name: str, text: str, visible: Mapping[str, str]) -> dict[str, str]:
-    try:
+    with located(item.location, container.name("env_file")):
         lines = [line.partition("=") for line in parse_env_file(name, text)]
-    except InvalidArgument as error:
-        raise failure(item.location, f"{container.name('env_file')}: {error.message}", error.remedy) from error
     return {key: value if equals else visible[key] for key, equals, value in lines if equals or key in visible}
 
 

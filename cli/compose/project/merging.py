@@ -16,7 +16,7 @@ from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, T
 from pyswarm.cli.compose.loader.yaml_text import RESET
 from pyswarm.cli.compose.merge import as_list, as_table, merge_tables
 from pyswarm.cli.compose.overrides import without_overridden
-from pyswarm.cli.compose.trees import map_at, table_node, text_at, text_node, without_keys
+from pyswarm.cli.compose.trees import content_of, map_at, table_node, text_at, text_node, without_keys
 from pyswarm.common.rules.windows import split_short_mount
 
 Removals = Mapping[str, "Removals | None"]
@@ -151,13 +151,6 @@ def _unique(identity: Callable[[Node], Hashable], node: Node) -> Node:
     if not isinstance(node, Sequence):
         return node
     return replace(node, items=tuple({identity(item): item for item in node.items}.values()))
-
-
-def content_of(node: Node) -> Hashable:
-    """Return a value that is equal for nodes that differ only in their positions."""
-    if isinstance(node, Table):
-        return frozenset((key, content_of(value)) for key, value in node.entries.items())
-    return node.text if isinstance(node, Scalar) else tuple(map(content_of, node.items))
 
 
 def mount_target(mount: Node) -> str:

@@ -16,7 +16,6 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.ports import with_loopback_ports
 from pyswarm.cli.compose.project.shared_namespaces import (
     ContainerPlace,
-    dependencies_in,
     sidecar_places,
     with_dependencies,
     with_sidecars,
@@ -92,7 +91,7 @@ def _links(services: Section, key: str) -> Iterator[tuple[str, str]]:
 
 def _with_link_dependencies(table: Table, services: Section, key: str) -> Table:
     """As in Compose, a link is also a dependency."""
-    dependencies = dependencies_in(services.section(key))
+    dependencies = services.section(key).options_by_name("depends_on")
     targets = [target for _, target in _links(services, key) if target != key and target not in dependencies]
     if not targets:
         return table
@@ -116,13 +115,7 @@ def _with_network_mode(service: Section, *, is_linked: bool) -> Section:
 
 def _network_uses(service: Section) -> dict[str, Section]:
     """Return a service's options for each of its networks, in either syntax."""
-    if isinstance(node := service.get("networks"), Table):
-        uses = {key: service.section("networks").section(key) for key in node.entries}
-    else:
-        uses = {
-            service.text_of("networks", item): Section(Table({}, {}, item.location), service.name("networks"))
-            for item in service.items("networks")
-        }
+    uses = service.options_by_name("networks")
     if uses or service.text("network_mode"):
         return uses
     return {DEFAULT: Section(Table({}, {}, service.location), service.name("networks"))}

@@ -1,17 +1,24 @@
-"""Parse a project's tree into a stack, with Compose's meaning of each key."""
+"""Parse a project's tree into a stack, with Compose's meaning of each key.
+
+docs/decisions/212-restart-defaults.md gives the reasons for the default restart policy and update settings.
+"""
 
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.containers.variables import ReadText
+from pyswarm.cli.compose.deploy import has_restart_setting
 from pyswarm.cli.compose.document import failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.parse import StackFile, parse_tree
-from pyswarm.cli.compose.project.defaults import with_compose_defaults
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.service_keys import as_stack_tree
+from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.trees import services_of
+from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, stack_service_name
-from pyswarm.proto.model.states import StartCondition
+from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.spec import ServiceSpec, containers_of
+from pyswarm.proto.model.states import FailureAction, PublishMode, RestartCondition, StartCondition, UpdateOrder
 
 
 def stack_of_project(project: Project, read_text: ReadText) -> StackFile:
@@ -30,7 +37,7 @@ def stack_of_project(project: Project, read_text: ReadText) -> StackFile:
     dependencies = (dependency for spec in stack.services for dependency in spec.depends_on)
     awaited = {dependency.service for dependency in dependencies if dependency.condition is StartCondition.COMPLETED}
     specs = (
-        with_compose_defaults(spec, service, is_awaited=spec.name in awaited)
+        _with_compose_defaults(spec, service, is_awaited=spec.name in awaited)
         for spec, service in zip(stack.services, services_of(tree).values(), strict=True)
     )
     return replace(stack, services=tuple(specs), warnings=(*project.warnings, *warnings.lines(), *stack.warnings))
@@ -50,3 +57,33 @@ def _check_services(project: Project) -> None:
             f"the service name {name} has more than the {NAME_CHARACTERS_MAX} characters that DNS allows",
             f"Give the project a name of at most {room} characters, with --name or `name:`.",
         )
+
+
+def _with_compose_defaults(spec: ServiceSpec, service: Section, *, is_awaited: bool) -> ServiceSpec:
+    """`is_awaited` says that another service waits for this one to complete. The parser has given it no restarts."""
+    if spec.mode.is_job or is_awaited:
+        return spec  # a rollback would run the step's previous version again
+    task = spec.task_template
+    if not has_restart_setting(service):
+        task = replace(task, restart_policy=replace(task.restart_policy, condition=RestartCondition.ON_FAILURE))
+    update, rollback = spec.update_config, spec.rollback_config
+    deploy = service.section("deploy")
+    if deploy.section("update_config").is_blank("failure_action"):
+        update = replace(update, failure_action=FailureAction.ROLLBACK)
+    if deploy.section("update_config").is_blank("order"):
+        update = replace(update, order=UpdateOrder.START_FIRST if _can_overlap(spec) else UpdateOrder.STOP_FIRST)
+    if deploy.section("rollback_config").is_blank("order"):
+        rollback = replace(rollback, order=update.order)
+    return replace(spec, task_template=task, update_config=update, rollback_config=rollback)
+
+
+def _can_overlap(spec: ServiceSpec) -> bool:
+    """Whether two tasks of a slot share no storage, and need no port or device that only one can have."""
+    task = spec.task_template
+    return not (
+        spec.stable_slots
+        or has_writable_mount(task)
+        or any(port.publish_mode is PublishMode.HOST for port in spec.endpoint_spec.ports)
+        or any(network.network_name == HOST for network in task.networks)
+        or any(c.confinement and (c.confinement.devices or c.confinement.device_requests) for c in containers_of(task))
+    )

@@ -10,10 +10,9 @@ from typing import Final, NamedTuple
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import SERVICE, SIDECAR
-from pyswarm.cli.compose.project.merging import content_of
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.reader import Section, did_you_mean
-from pyswarm.cli.compose.trees import services_of, with_entries, without_keys
+from pyswarm.cli.compose.trees import content_of, services_of, with_entries, without_keys
 
 _CONDITIONS: Final = ("service_started", "service_healthy", "service_completed_successfully")
 """From the weakest to the strongest."""
@@ -80,16 +79,6 @@ def with_sidecars(project: Project, places: Mapping[str, ContainerPlace], warnin
         table = _combined(members, warnings) if len(members) > 1 else members[key].table
         combined[key] = _with_redirected_references(table, members, owners) if places else table
     return with_entries(without_keys(services.table, places), combined)
-
-
-def dependencies_in(service: Section) -> dict[str, Section]:
-    """Return the options of each entry of `depends_on`, in either syntax."""
-    if isinstance(node := service.get("depends_on"), Table):
-        return {name: service.section("depends_on").section(name) for name in node.entries}
-    return {
-        service.text_of("depends_on", item): Section(Table({}, {}, item.location), service.name("depends_on"))
-        for item in service.items("depends_on")
-    }
 
 
 def with_dependencies(service: Table, dependencies: Mapping[str, Section]) -> Table:
@@ -203,7 +192,7 @@ def _container(service: Section) -> Table:
 
 
 def _waits_until_healthy(guest: Section, owner_key: str) -> bool:
-    options = dependencies_in(guest).get(owner_key)
+    options = guest.options_by_name("depends_on").get(owner_key)
     return options is not None and options.text("condition") == "service_healthy"
 
 
@@ -225,7 +214,7 @@ def _with_redirected_references(table: Table, members: Mapping[str, Section], ow
     """Give a service the dependencies of all its `members`, and make its references to guests lead to their owners."""
     dependencies: dict[str, Section] = {}
     for key, member in members.items():
-        for name, options in dependencies_in(member).items():
+        for name, options in member.options_by_name("depends_on").items():
             target = owners.get(name, name)
             if options.text("condition") == _CONDITIONS[-1] and (target != name or target == owners[key]):
                 raise failure(

@@ -8,7 +8,8 @@ import base64
 import re
 from collections.abc import Iterator
 
-from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table
+from pyswarm.cli.compose.document import FilePosition
+from pyswarm.cli.compose.trees import scalars_in
 from pyswarm.cli.kubernetes.kinds import WORKLOAD_KINDS
 from pyswarm.cli.kubernetes.objects import Manifest, Manifests
 
@@ -36,18 +37,8 @@ def _texts(manifest: Manifest) -> Iterator[tuple[FilePosition, str]]:
     """Yield the values that can reach a container. storage/payloads.py reports invalid base64."""
     for field in ("spec", "data", "stringData"):
         node = manifest.root.get(field)
-        for scalar in () if node is None else _scalars(node):
+        for scalar in () if node is None else reversed([*scalars_in(node)]):
             if (manifest.kind, field) != ("Secret", "data"):
                 yield scalar.location, scalar.text
             elif _BASE64.fullmatch(encoded := "".join(scalar.text.split())) and len(encoded) % 4 == 0:
                 yield scalar.location, base64.b64decode(encoded).decode(errors="replace")
-
-
-def _scalars(root: Node) -> Iterator[Scalar]:
-    pending = [root]
-    while pending:
-        node = pending.pop()
-        if isinstance(node, Scalar):
-            yield node
-        else:
-            pending += node.entries.values() if isinstance(node, Table) else node.items

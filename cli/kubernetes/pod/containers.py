@@ -50,7 +50,6 @@ CONTAINER = Fields(
     refused={"restartPolicyRules": _RESTART_REMEDY, "volumeDevices": "Mount a file system with volumeMounts."},
     defaults={"stdinOnce": ("false",)},
 )
-TABLES = (CONTAINER,)
 
 
 class Role(Enum):

@@ -24,7 +24,6 @@ RESOURCE_SELECTOR = Fields(
         "divisor": "the unit",
     },
 )
-TABLES = (FIELD_SELECTOR, RESOURCE_SELECTOR)
 
 _SUBSCRIPT = re.compile(r"(metadata\.labels|metadata\.annotations)\['([^']+)'\]")
 _RESOURCES = tuple(

@@ -9,15 +9,7 @@ from collections.abc import Mapping
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.nodes import Value
 from pyswarm.cli.kubernetes.pod.downward_api import DownwardApi
-from pyswarm.cli.kubernetes.pod.one_of import one_of
-from pyswarm.cli.kubernetes.pod.values import (
-    Parts,
-    Placeholder,
-    SecretValue,
-    joined,
-    literal_text,
-    template_text,
-)
+from pyswarm.cli.kubernetes.pod.values import Parts, Placeholder, SecretValue, joined, literal_text, template_text
 from pyswarm.cli.kubernetes.pod_interface import KeyValues, Sources
 from pyswarm.cli.kubernetes.reader import Reader, suggestion
 from pyswarm.common.specs.variable_expansion import Reference, escape_references, split_references
@@ -62,7 +54,6 @@ ENV_FROM = Fields(
 )
 CONFIG_MAP_ENV = Fields("ConfigMapEnvSource", supported={"name": "a ConfigMap in the input", "optional": _OPTIONAL})
 SECRET_ENV = Fields("SecretEnvSource", supported={"name": "a Secret in the input", "optional": _OPTIONAL})
-TABLES = (ENV_VAR, ENV_VAR_SOURCE, CONFIG_MAP_KEY, SECRET_KEY, ENV_FROM, CONFIG_MAP_ENV, SECRET_ENV)
 
 _Word = list[str | Reference]
 
@@ -137,7 +128,7 @@ class Environment:
         return joined(tuple(parts))
 
     def _add_all(self, source: Reader) -> None:
-        key = one_of(source, ("configMapRef", "secretRef"))
+        key = source.one_of(("configMapRef", "secretRef"))
         if not key:
             return
         is_secret = key == "secretRef"
@@ -164,7 +155,7 @@ class Environment:
         """Return None if the variable keeps its earlier value, or stays unset."""
         if source.has("fileKeyRef"):
             return None
-        key = one_of(source, tuple(ENV_VAR_SOURCE.supported))
+        key = source.one_of(tuple(ENV_VAR_SOURCE.supported))
         if key == "fieldRef":
             return self._downward_api.field(source, is_file=False)
         if key == "resourceFieldRef":

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.nodes import Value
-from pyswarm.cli.kubernetes.pod.one_of import one_of
 from pyswarm.cli.kubernetes.pod.probes import HttpRequest, ProbeScope, exec_command, http_request
 from pyswarm.cli.kubernetes.reader import Reader
 
@@ -25,7 +24,6 @@ HANDLER = Fields(
     warned={"tcpSocket": "Kubernetes does not run such a hook either"},
 )
 SLEEP = Fields("SleepAction", supported={"seconds": "the delay, at most the grace period"})
-TABLES = (LIFECYCLE, HANDLER, SLEEP)
 
 
 @dataclass(frozen=True)
@@ -39,7 +37,7 @@ class Lifecycle:
 def read_lifecycle(container: Reader, scope: ProbeScope) -> Lifecycle:
     lifecycle = container.child("lifecycle", LIFECYCLE)
     hook = lifecycle.child("preStop", HANDLER)
-    kind = one_of(hook, (*HANDLER.supported, *HANDLER.warned)) if hook else ""
+    kind = hook.one_of((*HANDLER.supported, *HANDLER.warned)) if hook else ""
     command: tuple[str, ...] = ()
     if kind == "exec":
         command = exec_command(hook.child(kind))

@@ -35,7 +35,6 @@ DNS_CONFIG = Fields(
     },
 )
 DNS_OPTION = Fields("PodDNSConfigOption", supported={"name": "the option", "value": "its value"})
-TABLES = (CONTAINER_PORT, HOST_ALIAS, DNS_CONFIG, DNS_OPTION)
 
 
 def host_keys(spec: Reader, context: PodContext) -> dict[str, Value]:

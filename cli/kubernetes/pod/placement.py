@@ -87,18 +87,6 @@ SPREAD = Fields(
     ),
 )
 POD_OS = Fields("PodOS", supported={"name": "linux or windows"})
-TABLES = (
-    AFFINITY,
-    NODE_AFFINITY,
-    NODE_SELECTOR,
-    NODE_TERM,
-    NODE_REQUIREMENT,
-    POD_AFFINITY,
-    POD_ANTI_AFFINITY,
-    POD_TERM,
-    SPREAD,
-    POD_OS,
-)
 
 
 def placement_keys(spec: Reader, context: PodContext, volume_selectors: Iterable[Reader]) -> dict[str, Value]:

@@ -89,7 +89,6 @@ POD_SPEC = Fields(
         "shareProcessNamespace": ("false",),
     },
 )
-TABLES = (POD_SPEC,)
 
 
 def translate_pod(spec: Reader, context: PodContext) -> Pod:

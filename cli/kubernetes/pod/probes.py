@@ -11,7 +11,6 @@ from urllib.parse import quote
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.nodes import Value, seconds
 from pyswarm.cli.kubernetes.pod.environment import Environment
-from pyswarm.cli.kubernetes.pod.one_of import one_of
 from pyswarm.cli.kubernetes.pod_interface import ContainerPort
 from pyswarm.cli.kubernetes.reader import INT32_MAX, Reader, suggestion
 from pyswarm.common.values.ports import PORT_MAX
@@ -58,7 +57,6 @@ GRPC = Fields(
     refused={"mode": "gRPC probes do not use TLS: use tcpSocket or exec."},
     defaults={"mode": ("Plaintext",)},
 )
-TABLES = (PROBE, EXEC, HTTP_GET, HTTP_HEADER, TCP_SOCKET, GRPC)
 
 
 @dataclass(frozen=True)
@@ -142,7 +140,7 @@ def exec_command(action: Reader) -> tuple[str, ...]:
 
 
 def _probe(probe: Reader, scope: ProbeScope) -> _Probe | None:
-    kind = one_of(probe, _ACTIONS) if probe else ""
+    kind = probe.one_of(_ACTIONS) if probe else ""
     if not kind:
         return None
     # The API server also replaces an explicit 0 with the default.

@@ -8,7 +8,6 @@ from itertools import pairwise
 
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.pod.downward_api import DownwardApi
-from pyswarm.cli.kubernetes.pod.one_of import one_of
 from pyswarm.cli.kubernetes.pod.values import literal_text, template_text
 from pyswarm.cli.kubernetes.pod_interface import KeyValues, Payload, Sources
 from pyswarm.cli.kubernetes.reader import Reader, suggestion
@@ -40,18 +39,6 @@ PROJECTION = Fields(
 CONFIG_MAP_PROJECTION = Fields("ConfigMapProjection", supported={"name": "a ConfigMap in the input", **_KEYS})
 SECRET_PROJECTION = Fields("SecretProjection", supported={"name": "a Secret in the input", **_KEYS})
 DOWNWARD_PROJECTION = Fields("DownwardAPIProjection", supported={"items": "a config for each file"})
-TABLES = (
-    CONFIG_MAP,
-    SECRET,
-    KEY_TO_PATH,
-    DOWNWARD_API,
-    DOWNWARD_FILE,
-    PROJECTED,
-    PROJECTION,
-    CONFIG_MAP_PROJECTION,
-    SECRET_PROJECTION,
-    DOWNWARD_PROJECTION,
-)
 
 VOLUME_KINDS = {"configMap": CONFIG_MAP, "secret": SECRET, "downwardAPI": DOWNWARD_API, "projected": PROJECTED}
 _PROJECTION_KINDS = {
@@ -107,7 +94,7 @@ class Projections:
             return
         for projection in source.children("sources", PROJECTION):
             is_supported = projection and not any(map(projection.has, PROJECTION.refused))
-            if is_supported and (source_kind := one_of(projection, tuple(_PROJECTION_KINDS))):
+            if is_supported and (source_kind := projection.one_of(tuple(_PROJECTION_KINDS))):
                 projected = projection.child(source_kind, _PROJECTION_KINDS[source_kind])
                 yield from self._items(volume, source_kind, projected, name_field="name")
 
@@ -134,7 +121,7 @@ class Projections:
 
     def _downward_items(self, volume: str, source: Reader) -> Iterator[_Item]:
         for item in source.children("items", DOWNWARD_FILE):
-            kind, path = one_of(item, ("fieldRef", "resourceFieldRef")), _path(item)
+            kind, path = item.one_of(("fieldRef", "resourceFieldRef")), _path(item)
             if not kind or not path:
                 continue
             api = self._downward_api

@@ -26,7 +26,6 @@ REQUIREMENTS = Fields(
     },
     refused={"claims": f"Request GPUs with limits: {{{GPU}: 1}}."},
 )
-TABLES = (REQUIREMENTS,)
 
 
 @dataclass(frozen=True)

@@ -59,7 +59,6 @@ APPARMOR = Fields(
     supported={"type": "`RuntimeDefault`, `Localhost` or `apparmor=unconfined`", "localhostProfile": "`apparmor=NAME`"},
 )
 SYSCTL = Fields("Sysctl", supported={"name": "a namespaced setting", "value": "its value"})
-TABLES = (POD_SECURITY, SECURITY, CAPABILITIES, SECCOMP, APPARMOR, SYSCTL)
 
 
 class PodSecurity:

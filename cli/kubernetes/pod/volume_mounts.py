@@ -34,7 +34,6 @@ VOLUME_MOUNT = Fields(
     without_effect=("recursiveReadOnly",),
     refused={"bindMountOptions": "Remove it if the volume may be mounted without these options."},
 )
-TABLES = (VOLUME_MOUNT,)
 
 
 @dataclass(frozen=True)

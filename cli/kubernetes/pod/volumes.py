@@ -60,7 +60,6 @@ EPHEMERAL = Fields(
         "volumeClaimTemplate": "the volume is an empty directory on the node's disk, which is removed with the task"
     },
 )
-TABLES = (VOLUME, EMPTY_DIR, HOST_PATH, CLAIM, EPHEMERAL)
 
 
 @dataclass(frozen=True)

@@ -155,7 +155,7 @@ class _Reader:
     def _local_device(self, key: str) -> str:
         """Return the local path to which a top-level volume is bound with `o: bind`, or ""."""
         volume = self._top.section("volumes").section(key)
-        options = {name: text or "" for name, text, _ in volume.pairs("driver_opts")}
+        options = volume.text_map("driver_opts")
         device = options.get("device", "")
         if not device or not is_bind_volume(options) or volume.text("driver") not in ("", "local"):
             return ""

@@ -41,7 +41,7 @@ PLAN = Plan(groups=(SHOP, Group(members=("wiki",))))
 def test_a_name_selects_its_whole_group_and_no_name_selects_all():
     assert select_groups(PLAN, ["shop"]) == [SHOP]
     assert select_groups(PLAN, []) == list(PLAN.groups)
-    with pytest.raises(NotFound, match=r"named shpo\n.*loose, shop, wiki"):
+    with pytest.raises(NotFound, match=r"cannot move shpo: Docker has no stack.*\n.*loose, shop, wiki"):
         select_groups(PLAN, ["wiki", "shpo"])
     with pytest.raises(NotFound, match="After `pyswarm migrate finish`"):
         select_groups(Plan(groups=()), ["shop"])

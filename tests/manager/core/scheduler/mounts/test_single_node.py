@@ -7,7 +7,7 @@ from lib.volume_world import OperationWorld, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
-from pyswarm.common.validation.single_node import single_node_problems
+from pyswarm.common.validation.volumes import single_node_problems
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.core.scheduler.node_table import NodeTable
