@@ -10,7 +10,8 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
-from pyswarm.manager.core.leader.failures import RETRY_FAILED_SECONDS, FailureLog
+from pyswarm.manager.core.dispatcher.serving import node_jobs
+from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.objects import Node, Secret
 from pyswarm.proto.model.spec import SecretSpec
@@ -44,7 +45,7 @@ class Agent:
     def hear(self, message: pb.AssignmentsMessage) -> None:
         update = read_assignments(message)
         self.digests.update(message.digests)
-        self.task_ids.update(task.id for task in update.tasks)
+        self.task_ids.update(accepted.task.id for accepted in update.tasks)
         for kind, items in self.items.items():
             items.update(update.needs[kind])
         for kind, id in update.withdrawn:
@@ -136,6 +137,7 @@ async def test_a_node_whose_jobs_cannot_be_planned_keeps_them_and_gets_its_tasks
         raise KeyError("a bug")
 
     async with a_leader() as leader:
+        monkeypatch.setattr(node_jobs, "RETRY_FAILED_SECONDS", 1)  # this agent sends no heartbeats
         leader.failure_log = FailureLog(LoopClock())
         await leader.write(VOLUME, MOVE)
         source = await connected(leader, "n1")
@@ -148,5 +150,5 @@ async def test_a_node_whose_jobs_cannot_be_planned_keeps_them_and_gets_its_tasks
             assert ([job.action for job in source.jobs], source.task_ids) == ([VolumeJob.SERVE], {"t"})
             (failure,) = leader.failure_log.current(leader.store.view)
             assert (failure.feature, failure.work.id) == ("volumes", "n1")
-        await time_passes(RETRY_FAILED_SECONDS + 1)
+        await time_passes(1)
         assert (source.jobs, leader.failure_log.current(leader.store.view)) == ([], [])
