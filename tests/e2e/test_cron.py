@@ -26,3 +26,20 @@ def test_a_scheduled_job_runs_once_at_its_minute_although_the_leader_changed(web
         web.until(lambda: leader in web.managers(), f"{leader} to be a manager again")
     finally:
         web.pyswarm("service", "rm", "tick")
+
+
+def test_a_job_that_hangs_fails_at_its_time_limit_although_the_leader_changed(cluster: Cluster):
+    job = ("--name", "hangs", "--mode", "replicated-job", "--time-limit", "20s", "--stop-grace-period", "1s")
+    cluster.pyswarm("service", "create", "-d", *job, "--entrypoint", "sleep", cluster.web_image("1"), "600")
+    try:
+        cluster.until(lambda: bool(cluster.running("hangs")), "the job to run")
+        leader = cluster.leader()
+        cluster.pyswarm("node", "demote", leader)
+        cluster.until(lambda: cluster.leader() != leader, "another leader")
+        cluster.until(lambda: "Failed" in cluster.pyswarm("service", "ps", "hangs"), "its task to fail")
+        assert "its run exceeded the time limit of 20s" in cluster.pyswarm("why", "hangs")
+        assert len(cluster.replicas("hangs")) == 1
+        cluster.pyswarm("node", "promote", leader)
+        cluster.until(lambda: leader in cluster.managers(), f"{leader} to be a manager again")
+    finally:
+        cluster.pyswarm("service", "rm", "hangs")
