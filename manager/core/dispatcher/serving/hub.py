@@ -28,7 +28,7 @@ from pyswarm.manager.core.dispatcher.serving.trust_sync import TrustSync
 from pyswarm.manager.core.dispatcher.serving.wake_queue import WakeQueue
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
 from pyswarm.manager.core.hooks import Hooks
-from pyswarm.manager.core.leader.failures import FailureLog
+from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_left_on
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline, volumes_moving_off
@@ -126,9 +126,10 @@ class Dispatcher:
         """
         loops = [
             *self.jobs.loops(),  # first, because a session needs them
+            Loop("floating-address", lambda _: self._assign_floating_address()),
             Loop("dispatcher", lambda _: self.nodes.run(), is_vital=True),
             Loop("dispatcher", lambda _: self.reports.run(), is_vital=True),
-            Loop("dispatcher", lambda _: self._route(), is_vital=True),
+            Loop("dispatcher", self._route, is_vital=True),
             Loop("dispatcher", lambda _: self._notify_all(), is_vital=True),
             Loop("dispatcher", lambda _: self.networks.run(), is_vital=True),
             Loop("images", lambda _: self.images.reassign_sources()),
@@ -147,7 +148,7 @@ class Dispatcher:
 
     # -- routing commits to sessions
 
-    async def _route(self) -> None:
+    async def _route(self, failures: LoopFailures) -> None:
         """Resync every session with a snapshot, then follow the commits. Raises Overrun if it falls behind."""
         snapshot, commits = self.store.view_and_watch()
         with commits:
@@ -155,7 +156,6 @@ class Dispatcher:
             for node in snapshot.nodes():
                 self.nodes.admitted(node)  # does nothing if the node watch already tracks the node
             self._must_notify_all.set()
-            self._assign_floating_address(snapshot)
             await self.networks.begin(snapshot, self.store.history())
             self._wake_all(WakeReason.TASKS)
             self._recheck_format()
@@ -167,20 +167,16 @@ class Dispatcher:
                     await asyncio.sleep(0)
                 self.networks.follow(commit)
                 for event in commit.events:
-                    self._route_event(event, commit.snapshot)
-                self._assign_floating_address(commit.snapshot, commit.events)
+                    self._route_event(event, commit.snapshot, failures)
 
-    def _route_event(self, event: Event, snapshot: Snapshot) -> None:
+    def _route_event(self, event: Event, snapshot: Snapshot, failures: LoopFailures) -> None:
         if isinstance(event.object, Task):
             if affects_assignments(event):
                 self._wake(event.object.node_id)
             return
-        for node_id in nodes_with_changed_jobs(event, snapshot):
-            self._wake(node_id)
+        self._wake_for_volumes(event, snapshot, failures)
         if isinstance(event.object, Service):
             self.images.recheck_holders()
-            for node_id in nodes_with_changed_requirements(event, snapshot):
-                self._wake(node_id)
             if replaces_in_place(event) or changes_logins(event):
                 for task in snapshot.tasks_of_service(event.object.id):
                     self._wake(task.node_id)
@@ -221,16 +217,23 @@ class Dispatcher:
             if _trust_fields(event.old) != _trust_fields(event.object):
                 self._rotation_notices.add(self._session_listeners.keys())
 
-    def _assign_floating_address(self, snapshot: Snapshot, events: Sequence[Event] | None = None) -> None:
-        if not self.floating and (snapshot.cluster is None or not snapshot.cluster.floating_address):
-            return
-        if events is not None and not any(isinstance(event.object, Node | Cluster) for event in events):
-            return
-
-        previous, self.floating = self.floating, floating_assignments(snapshot)
-        for node_id in sorted(previous.keys() | self.floating.keys()):
-            if previous.get(node_id) != self.floating.get(node_id):
+    def _wake_for_volumes(self, event: Event, snapshot: Snapshot, failures: LoopFailures) -> None:
+        with failures.isolate(step=f"volumes of a {event.kind}"):
+            required = nodes_with_changed_requirements(event, snapshot) if event.kind == "service" else ()
+            for node_id in (*nodes_with_changed_jobs(event, snapshot), *required):
                 self._wake(node_id)
+            return
+        self._wake_all(WakeReason.TASKS)
+
+    async def _assign_floating_address(self) -> None:
+        while True:
+            snapshot = self.store.view
+            previous, self.floating = self.floating, floating_assignments(snapshot)
+            for node_id in sorted(previous.keys() | self.floating.keys()):
+                if previous.get(node_id) != self.floating.get(node_id):
+                    self._wake(node_id)
+            is_used = snapshot.cluster is not None and snapshot.cluster.floating_address
+            await self.store.wait_for_change(snapshot.version, ("cluster", "node") if is_used else ("cluster",))
 
     def _recheck_format(self) -> None:
         """Write what had to wait for the last manager's upgrade, if that has happened."""

@@ -1,0 +1,155 @@
+"""Each of a real manager's loops gets a planner that raises. The leader stays, schedules, and alerts until it ends."""
+
+import asyncio
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+from pkgutil import resolve_name
+from typing import Any
+
+import pytest
+from lib.builders import a_service_spec
+from lib.route_api import PROXY, proxy_node, routed
+from lib.timeouts import TIMEOUT_SECONDS
+from lib.user_cluster import UserCluster, user_cluster
+from msgspec.structs import replace
+
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.manager.core.leader import runner
+from pyswarm.manager.core.operations.services import create_service
+from pyswarm.manager.store.changes import Create
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.notifications import Destination
+from pyswarm.proto.model.objects import ClusterImage
+from pyswarm.proto.model.reboots import REBOOTS_ID, Reboots, RebootWindow
+from pyswarm.proto.model.spec import Autoscale, ServiceSpec
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.volumes import BackupTarget
+from pyswarm.proto.v1 import alerts_pb2, alerts_pb2_grpc, control_pb2, control_pb2_grpc, types_pb2
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+PLANNERS = {
+    "alerts": "features.alerts.notifier:plan_incidents",
+    "autoscaling": "features.autoscaling.loop:decide_scale",
+    "backups": "features.backups.loop:cluster_backup_due_at",
+    "certificates": "features.routes.certificates.loop:reconcile_records",
+    "dead-nodes": "core.leader.dead_nodes:is_lost",
+    "floating-address": "core.dispatcher.serving.hub:floating_assignments",
+    "images": "core.dispatcher.serving.image_watch:reconcile_images",
+    "manager-addresses": "core.leader.leadership:sync_manager_addresses",
+    "metrics": "features.metrics.outcomes:Outcomes.record",
+    "networks": "core.leader.networks:plan_cleanup",
+    "orchestrator": "core.leader.loop:reconcile",
+    "reboots": "features.reboots.loop:plan_reboots",
+    "roles": "core.leader.roles:next_role_change",
+    "root-rotation": "core.leader.root_rotation:_is_rotating",
+    "routes": "features.routes.loop:plan_proxy",
+    "scheduler": "core.leader.scheduler_loop:schedule",
+    "store-format": "core.leader.upgrade:formats",
+    "usage": "features.usage.collector:summarize",
+    "volume-owners": "core.leader.volume_owners:record_owners",
+    "volumes": "features.volumes.loop:plan_schedule",
+}
+"""What to break for each loop that the manager starts. A new loop needs an entry."""
+
+FAIL_FOR_ONE_SERVICE = ("orchestrator", "scheduler")
+"""No task is scheduled without these, so only their work on the service "bad-FEATURE" fails."""
+
+SHORT_TIMES = {
+    "FORGET_SECONDS": 2.0,
+    "RESTART": Backoff(0.1, 0.2),
+    "RETRY_FAILED_SECONDS": 0.2,
+    "EVALUATION_SECONDS": 0.2,
+}
+
+
+@pytest.fixture
+def loops(monkeypatch: pytest.MonkeyPatch) -> set[str]:
+    """The features of the loops that managers start from now on, except the vital ones."""
+    features, supervise = set[str](), runner._supervise
+
+    async def recording(loop: runner.Loop, *others: Any) -> None:
+        features.update(() if loop.is_vital else (loop.feature,))
+        await supervise(loop, *others)
+
+    monkeypatch.setattr(runner, "_supervise", recording)
+    for module in [module for name, module in sys.modules.items() if name.startswith("pyswarm.manager.")]:
+        for name in SHORT_TIMES.keys() & vars(module).keys():
+            monkeypatch.setattr(module, name, SHORT_TIMES[name])
+    monkeypatch.setattr("pyswarm.manager.core.leader.dead_nodes.POLL_SECONDS", 0.2)
+    monkeypatch.setattr("pyswarm.manager.features.usage.collector.STEP_SECONDS", 0.2)
+    monkeypatch.setattr("pyswarm.manager.features.backups.loop.back_up_to", lambda *_: asyncio.Future())
+    return features
+
+
+@pytest.fixture
+def cluster(loops: set[str]) -> Iterator[UserCluster]:
+    """Two managers, and something to do for every feature. Nothing is sent, pulled or run."""
+    with user_cluster(managers=2) as cluster:
+        window = RebootWindow(duration_seconds=3600, time_zone="UTC")
+        objects = (PROXY, proxy_node(0, version=0), BackupTarget("store"), Destination("team", is_paused=True))
+        cluster.write(*map(Create, (*objects, Reboots(REBOOTS_ID, window=window))))
+        cluster.write(Create(ClusterImage(f"shop_web:1@sha256:{'0' * 64}")))
+        create(cluster, replace(a_service_spec("scaled"), autoscale=Autoscale(1, 2, nano_cpus=10**8)))
+        request = control_pb2.CreateServiceRequest(spec=to_message(routed("shop_web", "a.test"), types_pb2.ServiceSpec))
+        cluster.as_root(lambda channel: control_pb2_grpc.ControlStub(channel).CreateService(request))
+        yield cluster
+
+
+def test_a_failing_feature_stays_alone(cluster: UserCluster, loops: set[str]):
+    assert loops == PLANNERS.keys()
+    for number, feature in enumerate(sorted(loops), 1):
+        cluster.write(Create(proxy_node(number, version=0)))
+        fail_and_recover(cluster, feature)
+
+
+def fail_and_recover(cluster: UserCluster, feature: str) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        break_planner(patch, feature)
+        cluster.replace_leader()  # the next leader reads the same state, and starts all loops
+        leader = cluster.leader
+        create(cluster, a_service_spec(f"bad-{feature}"))
+        create(cluster, a_service_spec(f"good-{feature}"))
+        until(cluster, lambda: feature in failing_features(cluster), f"an alert for {feature}")
+        until(cluster, lambda: is_scheduled(cluster, f"good-{feature}"), f"a task while {feature} fails")
+    until(cluster, lambda: not failing_features(cluster), f"the end of the alert for {feature}")
+    until(cluster, lambda: is_scheduled(cluster, f"bad-{feature}"), f"a task after {feature} failed")
+    assert cluster.leader is leader, feature
+    assert not any(manager.task.done() for manager in cluster.managers), feature
+
+
+def break_planner(patch: pytest.MonkeyPatch, feature: str) -> None:
+    planner = resolve_name(name := f"pyswarm.manager.{PLANNERS[feature]}")
+
+    def faulty(*arguments: Any, **options: Any) -> Any:
+        if feature in FAIL_FOR_ONE_SERVICE and f"bad-{feature}" not in repr(arguments[1]):
+            return planner(*arguments, **options)
+        raise KeyError("injected")
+
+    patch.setattr(name.replace(":", "."), faulty)
+
+
+def create(cluster: UserCluster, spec: ServiceSpec) -> None:
+    """The service's id is its name."""
+    decide = partial(create_service, spec=spec, new_id=lambda: spec.name, hooks=())
+    cluster.do(cluster.leader.writer.update(decide))
+
+
+def is_scheduled(cluster: UserCluster, service_id: str) -> bool:
+    return any(task.state is TaskState.ASSIGNED for task in cluster.snapshot.tasks_of_service(service_id))
+
+
+def failing_features(cluster: UserCluster) -> set[str]:
+    request = alerts_pb2.ListAlertsRequest()
+    alerts = cluster.as_root(lambda channel: alerts_pb2_grpc.AlertsStub(channel).ListAlerts(request)).alerts
+    summaries = (alert.summary for alert in alerts if alert.rule == "PyswarmFeatureFailing")
+    return {summary.removeprefix("The feature ").split()[0] for summary in summaries}
+
+
+def until(cluster: UserCluster, holds: Callable[[], bool], what: str) -> None:
+    deadline = SYSTEM_CLOCK.monotonic() + TIMEOUT_SECONDS
+    while not holds():
+        assert SYSTEM_CLOCK.monotonic() < deadline, f"timed out waiting for {what}: {failing_features(cluster)}"
+        cluster.do(asyncio.sleep(0.05))
