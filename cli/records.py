@@ -5,12 +5,14 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
+from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
+from pyswarm.proto.v1.control_pb2 import ServiceStatus
 
 
 class ServiceRow(Struct, frozen=True):
@@ -41,6 +43,11 @@ class ServiceRow(Struct, frozen=True):
         """Whether the autoscaler can add no more replicas. `desired` is its current count."""
         autoscale = self.service.spec.autoscale
         return autoscale is not None and autoscale.min_replicas < autoscale.max_replicas <= self.desired
+
+
+def row_with_status(service: Service, status: ServiceStatus, *, assessed_at: float = 0.0) -> ServiceRow:
+    health = from_message(status.health, ServiceHealth) if status.HasField("health") else None
+    return ServiceRow(service, status.running, status.desired, status.completed, health, assessed_at)
 
 
 class TaskList(Struct, frozen=True):

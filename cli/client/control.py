@@ -16,7 +16,7 @@ from pyswarm.cli.client.older_managers import (
     explaining_unknown_stack_fields,
     requiring_upgraded_managers,
 )
-from pyswarm.cli.records import ServiceRow, StackChange, StackDeploy, StackResult, TaskList
+from pyswarm.cli.records import ServiceRow, StackChange, StackDeploy, StackResult, TaskList, row_with_status
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
@@ -25,7 +25,6 @@ from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
-from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Cluster, Config, JoinTokens, Node, Revision, Secret, Service, Task
@@ -382,11 +381,6 @@ def decode_task_list(response: Any) -> TaskList:
         {message.id: from_message(message, Node) for message in response.nodes},
         {message.id: from_message(message, Service) for message in response.services},
     )
-
-
-def row_with_status(service: Service, status: pb.ServiceStatus, *, assessed_at: float = 0.0) -> ServiceRow:
-    health = from_message(status.health, ServiceHealth) if status.HasField("health") else None
-    return ServiceRow(service, status.running, status.desired, status.completed, health, assessed_at)
 
 
 def _decode_for_update(message: Any, record: type[R]) -> R:

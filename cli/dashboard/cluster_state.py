@@ -5,9 +5,8 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from pyswarm.cli.client.control import row_with_status
 from pyswarm.cli.dashboard.records import Restarts, TaskCounts
-from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.records import ServiceRow, row_with_status
 from pyswarm.cli.view.table import natural_key
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.objects import Node, Service

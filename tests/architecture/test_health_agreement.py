@@ -9,7 +9,6 @@ from lib.builders import a_revision, a_service_spec, a_task
 from lib.route_api import routed
 from msgspec.structs import replace
 
-from pyswarm.cli.client.control import row_with_status
 from pyswarm.cli.client.health import with_health
 from pyswarm.cli.dashboard.pages.status import service_status
 from pyswarm.cli.dashboard.records import TaskCounts
@@ -18,7 +17,7 @@ from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Tim
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.progress.watch import UNCHECKED_SECONDS
 from pyswarm.cli.projects.service_state import state_of
-from pyswarm.cli.records import ServiceRow, TaskList
+from pyswarm.cli.records import ServiceRow, TaskList, row_with_status
 from pyswarm.cli.view.services.service_rows import problem_lines, service_row
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.control.explain import explain
