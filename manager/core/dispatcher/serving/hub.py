@@ -33,6 +33,7 @@ from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_left_on
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline, volumes_moving_off
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
+from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.transition import Event
@@ -233,7 +234,8 @@ class Dispatcher:
                 if previous.get(node_id) != self.floating.get(node_id):
                     self._wake(node_id)
             is_used = snapshot.cluster is not None and snapshot.cluster.floating_address
-            await self.store.wait_for_change(snapshot.version, ("cluster", "node") if is_used else ("cluster",))
+            kinds: tuple[Kind, ...] = ("cluster", "node") if is_used else ("cluster",)
+            await self.store.wait_for_change(snapshot.version, kinds)
 
     def _recheck_format(self) -> None:
         """Write what had to wait for the last manager's upgrade, if that has happened."""
