@@ -38,3 +38,13 @@ async def with_client(connection: AbstractAsyncContextManager[Client], action: C
     """Open the connection, return the result of `action` with its client, and close it."""
     async with connection as client:
         return await action(client)
+
+
+def run_with(connection: AbstractAsyncContextManager[Client], action: Callable[[Client], Awaitable[T]]) -> T:
+    """`run` an action with a connection's client."""
+    return run(with_client(connection, action))
+
+
+def query_with(connection: AbstractAsyncContextManager[Client], action: Callable[[Client], Awaitable[T]]) -> T:
+    """`run_query` an action with a connection's client."""
+    return run_query(with_client(connection, action))

@@ -6,14 +6,14 @@ import click
 
 from pyswarm.cli.client.alerts import list_alerts
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.run import run_query
+from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, echo_warnings, format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.alerts import ALERT_COLUMNS, alert_row, alerts_text, delivery_problem
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import NoLeader
-from pyswarm.proto.v1.alerts_pb2 import AlertStatus, ListAlertsResponse
+from pyswarm.proto.v1.alerts_pb2 import AlertStatus
 
 
 @click.command(
@@ -25,12 +25,9 @@ from pyswarm.proto.v1.alerts_pb2 import AlertStatus, ListAlertsResponse
 @click.option("-q", "--quiet", is_flag=True, help="Only display IDs")
 @pass_settings
 def alerts(settings: Settings, format_: str, quiet: bool) -> None:
-    async def read() -> ListAlertsResponse:
-        async with connect(settings) as client:
-            return await list_alerts(client.channel)
 
     try:
-        response = run_query(read())
+        response = query_with(connect(settings), lambda client: list_alerts(client.channel))
     except NoLeader:
         _echo_alerts([_no_leader_alert()], format_=format_, quiet=quiet)
         raise  # only a leader can detect the other problems

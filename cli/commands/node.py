@@ -4,11 +4,10 @@ from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.run import run, run_query
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
-    collect_failures,
     echo_each_failure,
     echo_list,
     echo_warnings,
@@ -16,13 +15,13 @@ from pyswarm.cli.commands.shared import (
     format_option,
     parse_filters,
     quiet_option,
+    run_for_names,
 )
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.nodes import node_columns, node_row, node_warnings
 from pyswarm.cli.view.filters import filter_nodes
 from pyswarm.common.deferred_loop import await_both
-from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import Node
 
 NODE_FILTERS = ("id", "name", "role", "membership", "node.label", "label")
@@ -72,13 +71,8 @@ def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: 
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
-    async def remove_all() -> list[SwarmError]:
-        async with connect(settings) as client:
+    async def remove_one(client: ControlClient, name: str) -> None:
+        await client.remove_node((await client.node(name)).id, force=force)
+        click.echo(name)
 
-            async def remove_one(name: str) -> None:
-                await client.remove_node((await client.node(name)).id, force=force)
-                click.echo(name)
-
-            return await collect_failures(names, remove_one)
-
-    echo_each_failure(run(remove_all()))
+    echo_each_failure(run_for_names(connect(settings), names, remove_one))

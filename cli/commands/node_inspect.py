@@ -5,14 +5,12 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.run import run_query
+from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_each_failure, echo_objects, object_format_option, run_for_each
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.nodes import node_pretty
 from pyswarm.common.docker_api.cluster.node_json import node_json
-from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.objects import Node
 
 
 @click.command(cls=Command, help="Display detailed information on one or more nodes. `self` is the connected manager.")
@@ -21,11 +19,8 @@ from pyswarm.proto.model.objects import Node
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
-    async def find() -> tuple[list[Node], list[SwarmError]]:
-        async with connect(settings) as client:
-            return await run_for_each(names, client.node)
 
-    nodes, failures = run_query(find())
+    nodes, failures = query_with(connect(settings), lambda client: run_for_each(names, client.node))
     if pretty:
         click.echo("\n\n".join(node_pretty(n) for n in nodes))
     else:

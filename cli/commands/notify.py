@@ -7,7 +7,7 @@ from functools import partial
 import click
 
 from pyswarm.cli.client.notifications import NotificationsClient, connect_notifications
-from pyswarm.cli.client.run import run, run_query, with_client
+from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -16,6 +16,7 @@ from pyswarm.cli.commands.shared import (
     echo_stderr,
     format_option,
     quiet_option,
+    run_for_names,
 )
 from pyswarm.cli.input_files import read_text
 from pyswarm.cli.lazy_group import Lazy
@@ -56,7 +57,7 @@ def add(settings: Settings, heartbeat: bool, min_severity: str | None, name: str
     request = partial(
         NotificationsClient.add, name=name, url=url, minimum_severity=min_severity or "", is_heartbeat=heartbeat
     )
-    run(with_client(connect_notifications(settings), request))
+    run_with(connect_notifications(settings), request)
     click.echo(name)
     echo_stderr(f"Check that it works: `pyswarm notify test {name}`.")
 
@@ -66,7 +67,7 @@ def add(settings: Settings, heartbeat: bool, min_severity: str | None, name: str
 @quiet_option
 @pass_settings
 def list_destinations(settings: Settings, format_: str, quiet: bool) -> None:
-    destinations = run_query(with_client(connect_notifications(settings), NotificationsClient.destinations))
+    destinations = query_with(connect_notifications(settings), NotificationsClient.destinations)
     now = SYSTEM_CLOCK.now()
     rows = [destination_row(destination, now=now) for destination in destinations]
     echo_list(rows, DESTINATION_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
@@ -107,7 +108,7 @@ def send_test(settings: Settings, names: Sequence[str]) -> None:
         refusals = [error for error in failures if isinstance(error, PermissionDenied)]
         echo_each_failure([error for error in failures if error not in refusals[1:]])
 
-    run(with_client(connect_notifications(settings), test_all))
+    run_with(connect_notifications(settings), test_all)
 
 
 def _change_each(
@@ -118,4 +119,4 @@ def _change_each(
         click.echo(name)
 
     connection = connect_notifications(settings)
-    echo_each_failure(run(with_client(connection, lambda client: collect_failures(names, partial(change_one, client)))))
+    echo_each_failure(run_for_names(connection, names, change_one))

@@ -2,7 +2,7 @@
 
 import click
 
-from pyswarm.cli.client.run import run, run_query, with_client
+from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.client.silences import SilencesClient, connect_silences
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, format_option
@@ -30,14 +30,12 @@ def silence(settings: Settings, duration: str | None, end: bool, is_listing: boo
         raise click.UsageError("--list takes no TARGET")
     if duration is not None:
         seconds = parse_long_duration(duration)
-        response = run(
-            with_client(connect_silences(settings), lambda client: client.set(target, duration_seconds=seconds))
-        )
+        response = run_with(connect_silences(settings), lambda client: client.set(target, duration_seconds=seconds))
         click.echo(silence_confirmation(response))
     elif end:
-        run(with_client(connect_silences(settings), lambda client: client.end(target)))
+        run_with(connect_silences(settings), lambda client: client.end(target))
         click.echo(f"Ended the silence of {'all alerts' if target in ('', '*') else target}.")
     else:
-        silences, now = run_query(with_client(connect_silences(settings), SilencesClient.silences)), SYSTEM_CLOCK.now()
+        silences, now = query_with(connect_silences(settings), SilencesClient.silences), SYSTEM_CLOCK.now()
         rows = [silence_row(item, now=now) for item in silences]
         echo_list(rows, SILENCE_COLUMNS, format_=format_, quiet=False, id_key="Target")

@@ -2,13 +2,11 @@
 
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
-from typing import Any
 
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
-from pyswarm.cli.client.run import run, run_query
+from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
@@ -21,6 +19,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
     run_for_each,
+    run_for_names,
 )
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.input_files import read_bytes
@@ -41,7 +40,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.cluster.list_filters import PAYLOAD_FILTERS
 from pyswarm.common.docker_api.cluster.payload_json import payload_json
 from pyswarm.common.validation.secrets_configs import BYTES_MAX, validate_payload
-from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 
 Find = Callable[[ControlClient, Sequence[str]], Awaitable[Sequence[Payload]]]
@@ -80,11 +78,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
         parsed = parse_labels(labels)
         data = read_bytes(file, max_bytes=BYTES_MAX[kind])
 
-        async def create_object() -> Payload:
-            async with connect(settings) as client:
-                return await make(client, name, parsed, data, template_driver)
-
-        click.echo(run(create_object()).id)
+        click.echo(run_with(connect(settings), lambda client: make(client, name, parsed, data, template_driver)).id)
 
     @group.command("ls", help=f"List {kind}s.")
     @click.option(
@@ -97,12 +91,8 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
     def list_all(settings: Settings, everything: bool, filters: Sequence[str], format_: str, quiet: bool) -> None:
         criteria = parse_filters(filters, PAYLOAD_FILTERS)
 
-        async def fetch() -> Sequence[Payload]:
-            async with connect(settings) as client:
-                return await find(client, ())
-
         now = SYSTEM_CLOCK.now()
-        payloads = filter_payloads(run_query(fetch()), criteria)
+        payloads = filter_payloads(query_with(connect(settings), lambda client: find(client, ())), criteria)
         is_complete = everything or filters or format_ or quiet or not sys.stdout.isatty()
         rows = [payload_row(p, now=now) for p in payloads if is_complete or not is_proxy_payload(p.id, p.spec.name)]
         echo_list(rows, columns, format_=format_, quiet=quiet)
@@ -120,7 +110,9 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
     @click.argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
     @pass_settings
     def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
-        groups, failures = run_query(_for_each_name(settings, names, lambda client, name: find(client, [name])))
+        groups, failures = query_with(
+            connect(settings), lambda client: run_for_each(names, lambda name: find(client, [name]))
+        )
         payloads = [payload for group in groups for payload in group]
         if pretty:
             echo_document("\n\n".join(payload_pretty(payload) for payload in payloads))
@@ -136,8 +128,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
             await remove(client, name)
             click.echo(name)
 
-        _, failures = run(_for_each_name(settings, names, remove_one))
-        echo_each_failure(failures)
+        echo_each_failure(run_for_names(connect(settings), names, remove_one))
 
     @group.command(help=f"Remove old versions of {kind}s that no service, rollback or task needs.")
     @click.option("-a", "--all", "everything", is_flag=True, help=f"Remove all unused {kind}s, not just old versions")
@@ -148,21 +139,10 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
             settings.announce_context()
             click.confirm(f"This will remove every {kind} that no service uses. Continue?", abort=True, err=True)
 
-        async def remove() -> list[str]:
-            async with connect(settings) as client:
-                return await client.prune_payloads(kind, everything=everything)
-
-        for name in run(remove()):
+        for name in run_with(connect(settings), lambda client: client.prune_payloads(kind, everything=everything)):
             click.echo(name)
 
     return group
-
-
-async def _for_each_name(
-    settings: Settings, names: Sequence[str], action: Callable[[ControlClient, str], Awaitable[Any]]
-) -> tuple[list[Any], list[SwarmError]]:
-    async with connect(settings) as client:
-        return await run_for_each(names, partial(action, client))
 
 
 secret = _group("secret", SECRET_COLUMNS, ControlClient.secrets, _create_secret, ControlClient.remove_secret)

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
-from pyswarm.cli.client.run import run, with_client
+from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import all_of
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.output import write_raw
@@ -220,7 +220,7 @@ def run_for_names(
     action: Callable[[Client, str], Awaitable[None]],
 ) -> list[SwarmError]:
     """Connect, call `action` for each name in order, and return the failures."""
-    return run(with_client(connection, lambda client: collect_failures(names, partial(action, client))))
+    return run_with(connection, lambda client: collect_failures(names, partial(action, client)))
 
 
 def echo_each_failure(failures: Sequence[SwarmError]) -> None:

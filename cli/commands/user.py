@@ -7,7 +7,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from pyswarm.cli.client.run import run, run_query, with_client
+from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.client.users import UsersClient, connect_users
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.optimistic_update import update_with_retry
@@ -23,6 +23,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
     run_for_each,
+    run_for_names,
 )
 from pyswarm.cli.flags.users import USER_ROLE, parse_domains, parse_expiry, parse_list, parse_port_ranges, parse_stacks
 from pyswarm.cli.settings import Settings, pass_settings
@@ -95,7 +96,7 @@ def invite(settings: Settings, credentials: bool, quiet: bool, name: str) -> Non
 @pass_settings
 def list_users(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
     criteria = parse_filters(filters, view.USER_FILTERS, choices=view.USER_FILTER_CHOICES)
-    users, now = run_query(with_client(connect_users(settings), UsersClient.users)), SYSTEM_CLOCK.now()
+    users, now = query_with(connect_users(settings), UsersClient.users), SYSTEM_CLOCK.now()
     rows = [view.user_row(u, now=now) for u in view.filter_users(users, criteria, now=now)]
     echo_list(rows, view.USER_COLUMNS, format_=format_, quiet=quiet)
 
@@ -106,7 +107,7 @@ def list_users(settings: Settings, filters: Sequence[str], format_: str, quiet: 
 @click.argument("names", metavar="USER...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
-    users, failures = run_query(with_client(connect_users(settings), lambda client: run_for_each(names, client.user)))
+    users, failures = query_with(connect_users(settings), lambda client: run_for_each(names, client.user))
     now = SYSTEM_CLOCK.now()
     if not pretty:
         echo_objects([view.user_json(u, now=now) for u in users], format_)
@@ -152,7 +153,7 @@ def update(
 
         await update_with_retry(partial(client.user, name), write)
 
-    run(with_client(connect_users(settings), change))
+    run_with(connect_users(settings), change)
     click.echo(name)
 
 
@@ -163,7 +164,7 @@ def update(
 def revoke(settings: Settings, name: str, key: str | None) -> None:
     if key == "":
         raise InvalidArgument("KEY is empty", remedy="Give a key's ID, or no KEY to revoke all keys.")
-    response = run(with_client(connect_users(settings), lambda client: client.revoke(name, key or "")))
+    response = run_with(connect_users(settings), lambda client: client.revoke(name, key or ""))
     for revoked in response.keys:
         click.echo(revoked.id)
     if response.had_invitation:
@@ -180,10 +181,7 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
         await client.remove(name)
         click.echo(name)
 
-    _, failures = run(
-        with_client(connect_users(settings), lambda client: run_for_each(names, partial(remove_one, client)))
-    )
-    echo_each_failure(failures)
+    echo_each_failure(run_for_names(connect_users(settings), names, remove_one))
 
 
 def _scope_fields(**flags: Sequence[str]) -> dict[str, Any]:
@@ -206,7 +204,7 @@ def _enroll(
 ) -> None:
     """Create an invitation or register a new key, and print how to use it. The private key is never sent."""
     if not credentials:
-        response = run(with_client(connect_users(settings), lambda client: call(client, None)))
+        response = run_with(connect_users(settings), lambda client: call(client, None))
         instructions = view.how_to_redeem(response.user.spec.name, response.invitation, response.cluster.manager_addrs)
         click.echo(response.invitation if quiet else instructions)
         return
@@ -214,7 +212,7 @@ def _enroll(
 
     def register(csr_pem: str) -> tuple[Sequence[str], str]:
         key = pb.KeyRequest(csr_pem=csr_pem, label="credentials")
-        cluster = run(with_client(connect_users(settings), lambda client: call(client, key))).cluster
+        cluster = run_with(connect_users(settings), lambda client: call(client, key)).cluster
         return cluster.manager_addrs, cluster.root_ca_pem
 
     click.echo(new_credentials(register))

@@ -4,13 +4,12 @@ import click
 from google.protobuf.json_format import MessageToDict
 
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.run import run_query
+from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_formatted, format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.why import explanation_text
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.proto.v1 import control_pb2 as pb
 
 
 @click.command(
@@ -24,11 +23,8 @@ from pyswarm.proto.v1 import control_pb2 as pb
 @click.argument("name", metavar="TASK|SERVICE|NODE")
 @pass_settings
 def why(settings: Settings, format_: str, name: str) -> None:
-    async def fetch() -> pb.Explanation:
-        async with connect(settings) as client:
-            return await client.explain(name)
 
-    explanation = run_query(fetch())
+    explanation = query_with(connect(settings), lambda client: client.explain(name))
     if format_:
         echo_formatted(format_, MessageToDict(explanation, preserving_proto_field_name=True))
     else:

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.containers import connect_containers
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
 from pyswarm.cli.client.standalone import StandaloneClient, connect_standalone
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
@@ -169,11 +169,8 @@ def _check_terminal(has_terminal: bool, streams: Collection[str]) -> None:
 
 
 def _start_attached(settings: Settings, name: str, streams: Collection[str], *, keys: bytes, sig_proxy: bool) -> int:
-    async def get_container() -> local_pb2.StandaloneContainer:
-        async with connect_standalone(settings) as standalone:
-            return await standalone.get(name)
 
-    container = run(get_container())
+    container = run_with(connect_standalone(settings), lambda standalone: standalone.get(name))
     has_terminal = container.spec.container_spec.tty
     reads_input = "stdin" in streams and container.spec.container_spec.open_stdin
     _check_terminal(has_terminal and reads_input, streams)

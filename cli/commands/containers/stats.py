@@ -8,9 +8,8 @@ from collections.abc import Mapping, Sequence
 import click
 
 from pyswarm.cli.client.containers import ContainersClient, connect_containers
-from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.relay import RelayClient
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.relay import connect_relay
+from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option
@@ -27,7 +26,6 @@ from pyswarm.cli.view.table import render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.proto.v1.relay_pb2 import TopTaskResponse
 
 if sys.platform != "win32":
     import pwd
@@ -112,12 +110,9 @@ def top(settings: Settings, name: str, options: Sequence[str]) -> None:
             remedy="Remove the options; the output always has the columns of `ps -ef`.",
         )
 
-    async def find() -> list[pb.ProcessRow]:
-        async with connect_containers(settings) as client:
-            return await client.top(name)
-
     def local() -> None:
-        click.echo(render_list(top_rows(run(find()), _user_names(), now=SYSTEM_CLOCK.now()), TOP_COLUMNS))
+        processes = run_with(connect_containers(settings), lambda client: client.top(name))
+        click.echo(render_list(top_rows(processes, _user_names(), now=SYSTEM_CLOCK.now()), TOP_COLUMNS))
 
     on_container_or_task(settings, name, local=local, remote=lambda task: print_processes(settings, task))
 
@@ -127,9 +122,6 @@ def _user_names() -> dict[int, str]:
 
 
 def print_processes(settings: Settings, target: str, *, container: str = "") -> None:
-    async def list_processes() -> TopTaskResponse:
-        async with connect(settings) as control:
-            return await RelayClient(control.channel, container=container).top(target)
 
-    processes = run(list_processes()).top.processes
-    click.echo(render_list(top_rows(processes, _USER_NAMES, now=SYSTEM_CLOCK.now()), TOP_COLUMNS))
+    response = run_with(connect_relay(settings, container=container), lambda relay: relay.top(target))
+    click.echo(render_list(top_rows(response.top.processes, _USER_NAMES, now=SYSTEM_CLOCK.now()), TOP_COLUMNS))

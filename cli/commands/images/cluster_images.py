@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
-from pyswarm.cli.client.run import run, with_client
+from pyswarm.cli.client.run import run_with
 from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -68,7 +68,7 @@ async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None
 
 def list_cluster_images(settings: Settings, filters: Filters, *, format_: str, quiet: bool, full_digest: bool) -> None:
     request = pb.ListClusterImagesRequest()
-    response = run(with_client(connect(settings), lambda client: _stub(client.channel).ListClusterImages(request)))
+    response = run_with(connect(settings), lambda client: _stub(client.channel).ListClusterImages(request))
     rows = cluster_image_rows(response.images, now=SYSTEM_CLOCK.now(), full_digest=full_digest)
     echo_list(filter_cluster_images(rows, filters), COLUMNS, format_=format_, quiet=quiet)
 

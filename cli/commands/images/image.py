@@ -1,16 +1,14 @@
 """`pyswarm image …`: the images on this node."""
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Any
 
 import click
 
-from pyswarm.cli.client.run import run, run_query
+from pyswarm.cli.client.run import query_with, run, run_query, run_with
 from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
-    collect_failures,
     echo_each_failure,
     echo_list,
     echo_objects,
@@ -21,6 +19,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
     run_for_each,
+    run_for_names,
 )
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.progress.pull import PullLines
@@ -30,7 +29,6 @@ from pyswarm.cli.view.images.history import history_rows
 from pyswarm.cli.view.images.local_images import (
     DIGEST_COLUMNS,
     IMAGE_COLUMNS,
-    StoredImage,
     find_image,
     image_json,
     image_rows,
@@ -92,11 +90,9 @@ def list_images(
         list_cluster_images(settings, criteria, format_=format_, quiet=quiet, full_digest=no_trunc or digests)
         return
 
-    async def find() -> list[StoredImage]:
-        async with connect_runtime(settings) as runtime:
-            return await runtime.matching_images(criteria, now=SYSTEM_CLOCK.now())
-
-    rows = image_rows(run_query(find()), now=SYSTEM_CLOCK.now(), no_trunc=no_trunc)
+    now = SYSTEM_CLOCK.now()
+    images = query_with(connect_runtime(settings), lambda runtime: runtime.matching_images(criteria, now=now))
+    rows = image_rows(images, now=now, no_trunc=no_trunc)
     columns = DIGEST_COLUMNS if digests else IMAGE_COLUMNS
     echo_list(rows, columns, format_=format_, quiet=quiet)
 
@@ -192,11 +188,8 @@ def history(settings: Settings, human: bool, format_: str, quiet: bool, no_trunc
 @click.argument("target", metavar="TARGET_IMAGE[:TAG]")
 @pass_settings
 def tag(settings: Settings, source: str, target: str) -> None:
-    async def tag_image() -> None:
-        async with connect_runtime(settings) as runtime:
-            await runtime.tag(source, target)
 
-    run(tag_image())
+    run_with(connect_runtime(settings), lambda runtime: runtime.tag(source, target))
 
 
 @image.command("rm", help="Remove one or more images.")
@@ -220,8 +213,4 @@ def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str])
         for text in deleted:
             click.echo(f"Deleted: {text}")
 
-    async def remove_all() -> list[SwarmError]:
-        async with connect_runtime(settings) as runtime:
-            return await collect_failures(names, partial(remove_one, runtime))
-
-    echo_each_failure(run(remove_all()))
+    echo_each_failure(run_for_names(connect_runtime(settings), names, remove_one))

@@ -2,14 +2,13 @@
 
 import click
 
-from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import echo_formatted, format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.raft import raft_json, raft_text, why_no_quorum
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.v1 import raft_pb2
 
 
 @click.group(cls=CommandGroup, help="Show Raft status and rotate its encryption key.")
@@ -21,11 +20,8 @@ def raft() -> None:
 @format_option
 @pass_settings
 def status(settings: Settings, format_: str) -> None:
-    async def fetch() -> raft_pb2.RaftStatusResponse:
-        async with connect(settings) as client:
-            return await client.raft_status()
 
-    report = raft_json(run(fetch()))
+    report = raft_json(run_with(connect(settings), ControlClient.raft_status))
     if format_:
         echo_formatted(format_, report)
     else:
@@ -41,10 +37,7 @@ def status(settings: Settings, format_: str) -> None:
 )
 @pass_settings
 def rotate_key(settings: Settings) -> None:
-    async def rotate() -> int:
-        async with connect(settings) as client:
-            return await client.rotate_data_key()
 
-    older_keys = run(rotate())
+    older_keys = run_with(connect(settings), ControlClient.rotate_data_key)
     click.echo("Successfully rotated this manager's data key.")
     click.echo(f"Older keys kept until the files encrypted with them are replaced: {older_keys}.", err=True)

@@ -4,18 +4,17 @@ from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import (
-    collect_failures,
     echo_each_failure,
     echo_stderr,
+    run_for_names,
 )
 from pyswarm.cli.commands.stacks.compose_files import echo_changes
 from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.proto.errors import NotFound
 
 
 @click.command("rm", cls=Command, help="Remove one or more stacks.")
@@ -23,23 +22,18 @@ from pyswarm.proto.errors import NotFound, SwarmError
 @click.argument("names", metavar="STACK...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, detach: bool, names: Sequence[str]) -> None:
-    async def remove_all() -> list[SwarmError]:
-        async with connect(settings) as client:
+    async def remove_one(client: ControlClient, name: str) -> None:
+        tasks = [] if detach else [task.id for task in (await client.tasks(stack=name)).tasks]
+        try:
+            echo_changes(changes := await client.remove_stack(name))
+            if any((change.kind, change.action) == ("secret", "kept") for change in changes):
+                echo_stderr(
+                    "The stack's volumes remain, and their data may need the secrets that are kept. "
+                    f"To remove those secrets too, run `pyswarm stack rm {name}` again."
+                )
+        except NotFound:
+            # Not an error: a teardown script need not know whether the stack exists.
+            echo_stderr(f"Nothing found in stack: {name}")
+        await wait_until_stopped(client, tasks, notify=echo_stderr)
 
-            async def remove_one(name: str) -> None:
-                tasks = [] if detach else [task.id for task in (await client.tasks(stack=name)).tasks]
-                try:
-                    echo_changes(changes := await client.remove_stack(name))
-                    if any((change.kind, change.action) == ("secret", "kept") for change in changes):
-                        echo_stderr(
-                            "The stack's volumes remain, and their data may need the secrets that are kept. "
-                            f"To remove those secrets too, run `pyswarm stack rm {name}` again."
-                        )
-                except NotFound:
-                    # Not an error: a teardown script need not know whether the stack exists.
-                    echo_stderr(f"Nothing found in stack: {name}")
-                await wait_until_stopped(client, tasks, notify=echo_stderr)
-
-            return await collect_failures(names, remove_one)
-
-    echo_each_failure(run(remove_all()))
+    echo_each_failure(run_for_names(connect(settings), names, remove_one))

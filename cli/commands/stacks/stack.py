@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
-from pyswarm.cli.client.run import run_query
+from pyswarm.cli.client.run import query_with, run_query
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.services.ls import echo_services, with_problems_assessed
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
@@ -61,11 +61,9 @@ def stack() -> None:
 @quiet_option
 @pass_settings
 def list_stacks(settings: Settings, format_: str, quiet: bool) -> None:
-    async def find() -> list[ServiceRow]:
-        async with connect(settings) as client:
-            return await client.services()
 
-    echo_list(stack_rows(run_query(find())), STACK_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
+    services = query_with(connect(settings), ControlClient.services)
+    echo_list(stack_rows(services), STACK_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
 
 
 @stack.command(help="List the tasks in the stack.")

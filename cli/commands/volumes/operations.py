@@ -12,7 +12,7 @@ from typing import TypeVar
 import click
 
 from pyswarm.cli.client.older_managers import requiring_upgraded_managers
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.client.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.progress.volume_operation import OperationFollower
@@ -38,12 +38,9 @@ yes_option = click.option("-y", "--yes", is_flag=True, help="Do not prompt for c
 
 
 def call(settings: Settings, request: Callable[[VolumesClient], Awaitable[T]]) -> T:
-    async def connect_and_call() -> T:
-        async with connect_volumes(settings) as client:
-            return await request(client)
 
     with requiring_upgraded_managers("cluster volumes are not available until all managers are upgraded"):
-        return run(connect_and_call())
+        return run_with(connect_volumes(settings), request)
 
 
 def find_volume(settings: Settings, name: str, *, node: str) -> VolumeReport:

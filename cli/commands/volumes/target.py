@@ -1,19 +1,18 @@
 """`pyswarm volume target …`: manage the locations that hold the backups of volumes and of the cluster's state."""
 
 from collections.abc import Sequence
-from functools import partial
 
 import click
 
 from pyswarm.cli.client.backup_targets import BackupTargetsClient, connect_backup_targets
-from pyswarm.cli.client.run import run, run_query, with_client
+from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
-    collect_failures,
     echo_each_failure,
     echo_list,
     format_option,
     quiet_option,
+    run_for_names,
 )
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
@@ -43,7 +42,7 @@ def target() -> None:
 @quiet_option
 @pass_settings
 def list_targets(settings: Settings, format_: str, quiet: bool) -> None:
-    targets = run_query(with_client(connect_backup_targets(settings), BackupTargetsClient.targets))
+    targets = query_with(connect_backup_targets(settings), BackupTargetsClient.targets)
     now = SYSTEM_CLOCK.now()
     rows = [target_row(item, now=now) for item in targets]
     echo_list(rows, TARGET_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
@@ -57,15 +56,14 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
         await client.remove(name)
         click.echo(name)
 
-    connection = connect_backup_targets(settings)
-    echo_each_failure(run(with_client(connection, lambda client: collect_failures(names, partial(remove_one, client)))))
+    echo_each_failure(run_for_names(connect_backup_targets(settings), names, remove_one))
 
 
 @target.command(help="Resume backups to a target that `pyswarm restore` has paused, and back up the cluster state now.")
 @click.argument("name", metavar="TARGET")
 @pass_settings
 def resume(settings: Settings, name: str) -> None:
-    resumed = run(with_client(connect_backup_targets(settings), lambda client: client.resume(name)))
+    resumed = run_with(connect_backup_targets(settings), lambda client: client.resume(name))
     if error := resumed.cluster_backup.error:
         message, _, remedy = error.partition("\n")
         raise FailedPrecondition(f"backup target {name} was resumed, but the backup failed: {message}", remedy=remedy)

@@ -10,7 +10,7 @@ from typing import BinaryIO, TypeVar
 import click
 
 from pyswarm.cli.client.backup_targets import TargetBackupsClient, connect_target_backups
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.run import run_with
 from pyswarm.cli.client.volumes import VolumesClient
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option, quiet_option
@@ -224,8 +224,5 @@ def _checked_text(text: str) -> str:
 
 
 def _call(settings: Settings, request: Callable[[TargetBackupsClient], Awaitable[T]]) -> T:
-    async def connect_and_call() -> T:
-        async with connect_target_backups(settings) as client:
-            return await request(client)
 
-    return run(connect_and_call())
+    return run_with(connect_target_backups(settings), request)

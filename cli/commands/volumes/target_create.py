@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from pyswarm.cli.client.backup_targets import connect_backup_targets
-from pyswarm.cli.client.run import run, with_client
+from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.backup import load_or_create_key, prompt_for_key
 from pyswarm.cli.commands.shared import echo_stderr
@@ -32,11 +32,9 @@ def create(settings: Settings, credentials: str, key_file: str, name: str, url: 
     check_target_url(url)
     # The key file stays after a failure: the repository may already be encrypted with it.
     key = prompt_for_key() if key_file == "-" else load_or_create_key(Path(key_file).absolute())
-    run(
-        with_client(
-            connect_backup_targets(settings),
-            lambda client: client.create(name=name, url=url, credentials_secret=credentials, key=key),
-        )
+    run_with(
+        connect_backup_targets(settings),
+        lambda client: client.create(name=name, url=url, credentials_secret=credentials, key=key),
     )
     click.echo(name)
     subject = "the key" if key_file == "-" else key_file
