@@ -1,13 +1,14 @@
 """Write a file that the user named, such as `--output FILE`, atomically."""
 
 import os
+import sys
 from collections.abc import Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
 from pyswarm.common import atomic_file
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 
 def write_private_files(directory: Path, files: Mapping[str, str]) -> None:
@@ -32,3 +33,12 @@ def open_atomic(path: Path) -> AbstractContextManager[BinaryIO]:
     # The directory may be shared with other users and commands, so the name must be unpredictable.
     temporary = path.with_name(f".{path.name}-{os.urandom(6).hex()}")
     return atomic_file.open_atomic(path, sync=atomic_file.Sync.NONE, mode=0o600, temporary=temporary)
+
+
+def open_archive_output(file: str | None) -> AbstractContextManager[BinaryIO]:
+    """Open the file of `--output`, or else standard output. Raises InvalidArgument if that is a terminal."""
+    if file is None and sys.stdout.isatty():
+        raise InvalidArgument(
+            "refusing to write an archive to a terminal", remedy="Use -o FILE, or redirect the output."
+        )
+    return nullcontext(sys.stdout.buffer) if file is None else open_atomic(Path(file))

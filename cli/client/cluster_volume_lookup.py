@@ -6,8 +6,7 @@ from typing import Any
 from pyswarm.cli.client.volumes import connect_volumes
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.table import Row
-from pyswarm.cli.view.volumes.cluster_volumes import short_row
-from pyswarm.cli.view.volumes.removal import removal_notice
+from pyswarm.cli.view.volumes.cluster_volumes import removal_notice, short_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.cluster_volume_json import cluster_volume_json
 from pyswarm.common.docker_api.filters import Filters

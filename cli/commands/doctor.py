@@ -10,11 +10,10 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.doctor.alert_findings import alert_findings
-from pyswarm.cli.doctor.apparmor_findings import apparmor_findings
 from pyswarm.cli.doctor.backup_findings import btrfs_findings, copy_findings, older_agent_findings, pool_findings
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import Finding
-from pyswarm.cli.doctor.machine_findings import machine_findings
+from pyswarm.cli.doctor.machine_findings import apparmor_findings, machine_findings
 from pyswarm.cli.doctor.probe_node import gather_facts
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.settings import Settings, pass_settings

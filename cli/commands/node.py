@@ -8,14 +8,13 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
-    echo_each_failure,
+    change_each,
     echo_list,
     echo_warnings,
     filter_option,
     format_option,
     parse_filters,
     quiet_option,
-    run_for_names,
 )
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
@@ -43,9 +42,7 @@ _LAZY = {
 }
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the cluster's nodes.")
-def node() -> None:
-    pass
+node = CommandGroup("node", lazy=_LAZY, help="Manage the cluster's nodes.")
 
 
 @node.command("ls", help="List nodes.")
@@ -73,6 +70,5 @@ def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: 
 def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
     async def remove_one(client: ControlClient, name: str) -> None:
         await client.remove_node((await client.node(name)).id, force=force)
-        click.echo(name)
 
-    echo_each_failure(run_for_names(connect(settings), names, remove_one))
+    change_each(connect(settings), names, remove_one)

@@ -1,37 +1,39 @@
-"""`pyswarm notify …`: manage the destinations of notifications and heartbeats."""
+"""`pyswarm notify …`: manage the destinations of notifications and heartbeats, and silences."""
 
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 import click
 
 from pyswarm.cli.client.notifications import NotificationsClient, connect_notifications
 from pyswarm.cli.client.run import query_with, run_with
+from pyswarm.cli.client.silences import SilencesClient, connect_silences
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
+    change_each,
     collect_failures,
     echo_each_failure,
     echo_list,
     echo_stderr,
     format_option,
     quiet_option,
-    run_for_names,
 )
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.cluster.destinations import DESTINATION_COLUMNS, destination_row
+from pyswarm.cli.view.cluster.destinations import (
+    DESTINATION_COLUMNS,
+    SILENCE_COLUMNS,
+    destination_row,
+    silence_confirmation,
+    silence_row,
+)
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.values.units import parse_long_duration
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.proto.model.notifications import SEVERITIES
 
-_LAZY = {"silence": Lazy(".notify_silence:silence", "Hold back notifications for a while.")}
-
-
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage notifications by mail, chat and webhook.")
-def notify() -> None:
-    pass
+notify = CommandGroup("notify", help="Manage notifications by mail, chat and webhook.")
 
 
 @notify.command(
@@ -77,14 +79,14 @@ def list_destinations(settings: Settings, format_: str, quiet: bool) -> None:
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, names: Sequence[str]) -> None:
-    _change_each(settings, names, NotificationsClient.remove)
+    change_each(connect_notifications(settings), names, NotificationsClient.remove)
 
 
 @notify.command(help="Resume destinations that `pyswarm restore` has paused.")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @pass_settings
 def resume(settings: Settings, names: Sequence[str]) -> None:
-    _change_each(settings, names, NotificationsClient.resume)
+    change_each(connect_notifications(settings), names, NotificationsClient.resume)
 
 
 @notify.command("test", help="Send a test message from the leader. Without NAME, test every destination.")
@@ -111,12 +113,29 @@ def send_test(settings: Settings, names: Sequence[str]) -> None:
     run_with(connect_notifications(settings), test_all)
 
 
-def _change_each(
-    settings: Settings, names: Sequence[str], change: Callable[[NotificationsClient, str], Awaitable[None]]
-) -> None:
-    async def change_one(client: NotificationsClient, name: str) -> None:
-        await change(client, name)
-        click.echo(name)
-
-    connection = connect_notifications(settings)
-    echo_each_failure(run_for_names(connection, names, change_one))
+@notify.command(
+    help="Hold back notifications for a while. TARGET is a rule, or a node, service, stack, volume, backup target or "
+    "host. Without TARGET, all alerts are silenced. An alert that outlasts its silence is then sent.",
+)
+@click.option("--for", "duration", metavar="DURATION", help="How long the silence lasts, such as 2h or 7d")
+@click.option("--end", is_flag=True, help="End the silence now")
+@click.option("--list", "is_listing", is_flag=True, help="List the silences")
+@format_option
+@click.argument("target", default="")
+@pass_settings
+def silence(settings: Settings, duration: str | None, end: bool, is_listing: bool, format_: str, target: str) -> None:
+    if (duration is not None) + end + is_listing != 1:
+        raise click.UsageError("give exactly one of --for DURATION, --end and --list")
+    if is_listing and target:
+        raise click.UsageError("--list takes no TARGET")
+    if duration is not None:
+        seconds = parse_long_duration(duration)
+        response = run_with(connect_silences(settings), lambda client: client.set(target, duration_seconds=seconds))
+        click.echo(silence_confirmation(response))
+    elif end:
+        run_with(connect_silences(settings), lambda client: client.end(target))
+        click.echo(f"Ended the silence of {'all alerts' if target in ('', '*') else target}.")
+    else:
+        silences, now = query_with(connect_silences(settings), SilencesClient.silences), SYSTEM_CLOCK.now()
+        rows = [silence_row(item, now=now) for item in silences]
+        echo_list(rows, SILENCE_COLUMNS, format_=format_, quiet=False, id_key="Target")

@@ -9,6 +9,7 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
+    change_each,
     echo_each_failure,
     echo_list,
     echo_objects,
@@ -19,7 +20,6 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
     run_for_each,
-    run_for_names,
 )
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.input_files import read_bytes
@@ -124,11 +124,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
     @click.argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
     @pass_settings
     def remove_each(settings: Settings, names: Sequence[str]) -> None:
-        async def remove_one(client: ControlClient, name: str) -> None:
-            await remove(client, name)
-            click.echo(name)
-
-        echo_each_failure(run_for_names(connect(settings), names, remove_one))
+        change_each(connect(settings), names, remove)
 
     @group.command(help=f"Remove old versions of {kind}s that no service, rollback or task needs.")
     @click.option("-a", "--all", "everything", is_flag=True, help=f"Remove all unused {kind}s, not just old versions")

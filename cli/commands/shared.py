@@ -223,6 +223,20 @@ def run_for_names(
     return run_with(connection, lambda client: collect_failures(names, partial(action, client)))
 
 
+def change_each(
+    connection: AbstractAsyncContextManager[Client],
+    names: Sequence[str],
+    change: Callable[[Client, str], Awaitable[None]],
+) -> None:
+    """Call `change` for each name, and print the name if it succeeds. Raises the last failure."""
+
+    async def change_and_echo(client: Client, name: str) -> None:
+        await change(client, name)
+        click.echo(name)
+
+    echo_each_failure(run_for_names(connection, names, change_and_echo))
+
+
 def echo_each_failure(failures: Sequence[SwarmError]) -> None:
     """Print all failures but the last, and raise the last one."""
     for error in failures[:-1]:

@@ -13,6 +13,7 @@ from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.shared import (
     Command,
+    change_each,
     echo_each_failure,
     echo_list,
     echo_objects,
@@ -23,7 +24,6 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
     run_for_each,
-    run_for_names,
 )
 from pyswarm.cli.flags.users import USER_ROLE, parse_domains, parse_expiry, parse_list, parse_port_ranges, parse_stacks
 from pyswarm.cli.settings import Settings, pass_settings
@@ -37,9 +37,7 @@ from pyswarm.proto.v1 import users_pb2 as pb
 _EXPIRES_HELP = "When the user expires: a duration (90d, 12h), a date, or `never`"
 
 
-@click.group(cls=CommandGroup, help="Manage users and their keys.")
-def user() -> None:
-    pass
+user = CommandGroup("user", help="Manage users and their keys.")
 
 
 def _scope_options(command: Command) -> Command:
@@ -177,11 +175,7 @@ def revoke(settings: Settings, name: str, key: str | None) -> None:
 @click.argument("names", metavar="USER...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, names: Sequence[str]) -> None:
-    async def remove_one(client: UsersClient, name: str) -> None:
-        await client.remove(name)
-        click.echo(name)
-
-    echo_each_failure(run_for_names(connect_users(settings), names, remove_one))
+    change_each(connect_users(settings), names, UsersClient.remove)
 
 
 def _scope_fields(**flags: Sequence[str]) -> dict[str, Any]:

@@ -3,8 +3,9 @@
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 
-from pyswarm.cli.doctor.facts import Disk, Facts, Finding, Level, Machine
+from pyswarm.cli.doctor.facts import AppArmorFacts, Disk, Facts, Finding, Level, Machine
 from pyswarm.proto.errors import DISK_FULL_REMEDY
+from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE
 
 MIB = 1024**2
 FULL_BYTES = 20 * MIB
@@ -30,6 +31,7 @@ _UNSUPPORTED_FILE_SYSTEMS = ("overlay", "nfs", "nfs4", "cifs", "smb3", "vfat", "
 """Overlayfs cannot use these file systems for a container's writable layer."""
 _TIME_DAEMONS = frozenset({"chronyd", "systemd-timesyn", "ntpd", "ntpd-rs", "ntp-daemon", "openntpd", "phc2sys"})
 """Process names as the kernel reports them: at most 15 characters."""
+_NAMES_SHOWN = 5
 
 
 def machine_findings(facts: Facts) -> Iterator[Finding]:
@@ -194,4 +196,27 @@ def _firewalls(facts: Facts) -> Iterator[Finding]:
     if machine.default_drop_chains is None:
         yield Finding(
             "firewall", "note", "the nftables rules were not checked", "This requires root and the nft program."
+        )
+
+
+def apparmor_findings(apparmor: AppArmorFacts | None) -> Iterator[Finding]:
+    if apparmor is None:
+        return
+    if apparmor.obstacle is not None:
+        message = f"AppArmor is on, but containers get no profile: {apparmor.obstacle.message}"
+        if apparmor.has_host_profiles:
+            message += "\nThe machine's own profiles attach to programs in containers, and may break them."
+        yield Finding(
+            "apparmor", "warning" if apparmor.has_host_profiles else "note", message, apparmor.obstacle.remedy
+        )
+        return
+    yield Finding("apparmor", "ok", f"new containers get the profile {DEFAULT_APPARMOR_PROFILE}")
+    if names := apparmor.containers_without_profile:
+        more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
+        yield Finding(
+            "apparmor",
+            "note",
+            f"running without their profile: {', '.join(names[:_NAMES_SHOWN])}{more}",
+            "They were started before it was loaded, or it was unloaded since. Run `pyswarm restart CONTAINER` or "
+            "`pyswarm service update --force SERVICE`.",
         )

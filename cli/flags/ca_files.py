@@ -21,7 +21,12 @@ def new_ca_options(ca_cert: str | None, ca_key: str | None, external_ca: Sequenc
             f"{'--external-ca' if external_ca else '--ca-key'} needs --ca-cert",
             remedy="Add --ca-cert FILE, with the certificate of the CA that signs.",
         )
-    root = import_ca(
+    return encode_ca(read_ca(ca_cert, ca_key, external_ca))
+
+
+def read_ca(ca_cert: str, ca_key: str | None, external_ca: Sequence[str]) -> RootCA:
+    """Return the CA that the flags name. Raises InvalidArgument."""
+    return import_ca(
         read_file(ca_cert),
         None if ca_key is None else read_file(ca_key),
         parse_external_cas(external_ca),
@@ -29,7 +34,6 @@ def new_ca_options(ca_cert: str | None, ca_key: str | None, external_ca: Sequenc
         certificate_source=ca_cert,
         key_source=ca_key or "",
     )
-    return encode_ca(root)
 
 
 def restored_ca_options(external_ca: Sequence[str]) -> dict[str, Any]:

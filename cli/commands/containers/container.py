@@ -77,9 +77,7 @@ _LAZY = {
 }
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the containers on this node.")
-def container() -> None:
-    pass
+container = CommandGroup("container", lazy=_LAZY, help="Manage the containers on this node.")
 
 
 @container.command("ls", help="List containers.")

@@ -1,7 +1,7 @@
 """`pyswarm container stop`, `kill`, `pause`, `unpause` and `rm`."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 
 import click
 
@@ -9,8 +9,8 @@ from pyswarm.cli.client.containers import ContainersClient, connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import (
+    change_each,
     echo_each_failure,
-    run_for_names,
     stop_options,
 )
 from pyswarm.cli.settings import Settings, pass_settings
@@ -48,21 +48,21 @@ def stop(settings: Settings, seconds: int | None, signal: str, names: Sequence[s
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def kill(settings: Settings, signal: str, names: Sequence[str]) -> None:
-    _echo_each(settings, names, lambda client, name: client.kill(name, signal))
+    change_each(connect_containers(settings), names, lambda client, name: client.kill(name, signal))
 
 
 @click.command(cls=Command, help="Pause all processes within one or more containers.")
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def pause(settings: Settings, names: Sequence[str]) -> None:
-    _echo_each(settings, names, lambda client, name: client.pause(name))
+    change_each(connect_containers(settings), names, ContainersClient.pause)
 
 
 @click.command(cls=Command, help="Unpause all processes within one or more containers.")
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def unpause(settings: Settings, names: Sequence[str]) -> None:
-    _echo_each(settings, names, lambda client, name: client.unpause(name))
+    change_each(connect_containers(settings), names, ContainersClient.unpause)
 
 
 @click.command("rm", cls=Command, help="Remove one or more containers.")
@@ -76,14 +76,6 @@ def unpause(settings: Settings, names: Sequence[str]) -> None:
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, force: bool, volumes: bool, names: Sequence[str]) -> None:
-    _echo_each(settings, names, lambda client, name: client.remove(name, force=force, with_volumes=volumes))
-
-
-def _echo_each(
-    settings: Settings, names: Sequence[str], action: Callable[[ContainersClient, str], Awaitable[None]]
-) -> None:
-    async def act_and_echo(client: ContainersClient, name: str) -> None:
-        await action(client, name)
-        click.echo(name)
-
-    echo_each_failure(run_for_names(connect_containers(settings), names, act_and_echo))
+    change_each(
+        connect_containers(settings), names, lambda client, name: client.remove(name, force=force, with_volumes=volumes)
+    )

@@ -8,7 +8,8 @@ from collections.abc import Mapping, Sequence
 import click
 
 from pyswarm.cli.client.containers import ContainersClient, connect_containers
-from pyswarm.cli.client.relay import connect_relay
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.relay import RelayClient
 from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
@@ -123,5 +124,5 @@ def _user_names() -> dict[int, str]:
 
 def print_processes(settings: Settings, target: str, *, container: str = "") -> None:
 
-    response = run_with(connect_relay(settings, container=container), lambda relay: relay.top(target))
+    response = run_with(connect(settings), lambda client: RelayClient(client.channel, container=container).top(target))
     click.echo(render_list(top_rows(response.top.processes, _USER_NAMES, now=SYSTEM_CLOCK.now()), TOP_COLUMNS))

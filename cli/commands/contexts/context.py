@@ -32,20 +32,17 @@ from pyswarm.common.pki.identity import key_id_of
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 
-_PKG = "pyswarm.cli.commands.contexts"
-
-
-@click.group(
-    cls=CommandGroup,
+context = CommandGroup(
+    "context",
     lazy={
-        "create": Lazy(f"{_PKG}.create:create", "Create a context from an invitation, over ssh, or from credentials."),
-        "update": Lazy(f"{_PKG}.update:update", "Change the trusted root, the addresses or the tunnel of a context."),
-        "export": Lazy(f"{_PKG}.export:export", "Write a context's key and certificate for the Docker CLI."),
+        "create": Lazy(
+            ".contexts.create:create", "Create a context from an invitation, over ssh, or from credentials."
+        ),
+        "update": Lazy(".contexts.update:update", "Change the trusted root, the addresses or the tunnel of a context."),
+        "export": Lazy(".contexts.export:export", "Write a context's key and certificate for the Docker CLI."),
     },
     help="Manage contexts: the clusters that this machine can reach, each with the key of a user.",
 )
-def context() -> None:
-    pass
 
 
 @context.command("ls", help="List contexts.")

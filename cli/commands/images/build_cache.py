@@ -27,9 +27,7 @@ _KINDS = ("regular", "source.local", "source.http", "source.git.checkout", "exec
 _LAZY = {"build": Lazy(".images.build:build", "Build an image from a Dockerfile.")}
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the build cache of this node.")
-def builder() -> None:
-    pass
+builder = CommandGroup("builder", lazy=_LAZY, help="Manage the build cache of this node.")
 
 
 @builder.command("du", help="Show build cache disk usage, most recently used first.")

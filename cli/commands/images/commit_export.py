@@ -9,7 +9,7 @@ from typing import BinaryIO
 
 import click
 
-from pyswarm.cli.atomic_file import open_atomic
+from pyswarm.cli.atomic_file import open_archive_output
 from pyswarm.cli.client.build import builder_of
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
@@ -20,7 +20,6 @@ from pyswarm.common.docker_api.build import committed_config
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.container_name import is_standalone_config
-from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import local_pb2, local_pb2_grpc, runtime_pb2
 
@@ -95,12 +94,8 @@ def export(settings: Settings, file: str | None, container: str) -> None:
                 archive.write(chunk.data)
         archive.flush()
 
-    if file is None and sys.stdout.isatty():
-        raise InvalidArgument(
-            "refusing to write an archive to a terminal", remedy="Use -o FILE, or redirect the output."
-        )
-    with ExitStack() as stack:
-        run(export_to(sys.stdout.buffer if file is None else stack.enter_context(open_atomic(Path(file)))))
+    with open_archive_output(file) as archive:
+        run(export_to(archive))
 
 
 @click.command(

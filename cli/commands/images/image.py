@@ -57,9 +57,7 @@ _LAZY = {
 }
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the images on this node.")
-def image() -> None:
-    pass
+image = CommandGroup("image", lazy=_LAZY, help="Manage the images on this node.")
 
 
 @image.command("ls", help="List images, optionally only those that match a name, which may have wildcards.")

@@ -8,7 +8,7 @@ from typing import BinaryIO
 
 import click
 
-from pyswarm.cli.atomic_file import open_atomic
+from pyswarm.cli.atomic_file import open_archive_output
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.command_classes import Command
@@ -130,13 +130,6 @@ def save(settings: Settings, file: str | None, names: Sequence[str]) -> None:
             async for chunk in runtime.save(names):
                 archive.write(chunk)
 
-    if file is None and sys.stdout.isatty():
-        raise InvalidArgument(
-            "refusing to write an archive to a terminal", remedy="Use -o FILE, or redirect the output."
-        )
-    if file is None:
-        run(save_to(sys.stdout.buffer))
-        sys.stdout.buffer.flush()
-        return
-    with open_atomic(Path(file)) as archive:
+    with open_archive_output(file) as archive:
         run(save_to(archive))
+        archive.flush()

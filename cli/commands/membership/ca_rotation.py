@@ -9,16 +9,13 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
 from pyswarm.cli.client.root_rotation import RootRotationClient
 from pyswarm.cli.commands.following import continues_in_background, run_and_follow
+from pyswarm.cli.flags.ca_files import read_ca
 from pyswarm.cli.progress.root_rotation import RotationReporter, follow_rotation
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.root_rotation import REPLACE_TOKENS, remaining_steps
 from pyswarm.common.clients.root_rotation import rotate_request
-from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.pki.external_ca import parse_external_cas
-from pyswarm.common.pki.imported_ca import import_ca
 from pyswarm.common.pki.join_token import root_digest
-from pyswarm.common.pki.pem_files import read_file
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.reconnect import retry_while_unavailable
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -62,14 +59,7 @@ def read_new_ca(certificate_file: str | None, key_file: str | None, external_cas
             flag = "--external-ca" if key_file is None else "--ca-key"
             raise InvalidArgument(f"{flag} needs --ca-cert", remedy="Give the certificate of the new root CA too.")
         return RootCA()
-    return import_ca(
-        read_file(certificate_file),
-        None if key_file is None else read_file(key_file),
-        parse_external_cas(external_cas),
-        now=SYSTEM_CLOCK.now(),
-        certificate_source=certificate_file,
-        key_source=key_file or "",
-    )
+    return read_ca(certificate_file, key_file, external_cas)
 
 
 async def rotate(

@@ -10,10 +10,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.raft import raft_json, raft_text, why_no_quorum
 from pyswarm.proto.errors import Unavailable
 
-
-@click.group(cls=CommandGroup, help="Show Raft status and rotate its encryption key.")
-def raft() -> None:
-    pass
+raft = CommandGroup("raft", help="Show Raft status and rotate its encryption key.")
 
 
 @raft.command(help="Show Raft status: quorum, leader and each manager's state. Fails if the managers have no quorum.")

@@ -55,13 +55,9 @@ _LAZY = {
 }
 
 
-@click.group(
-    cls=CommandGroup,
-    lazy=_LAZY,
-    help="Manage networks. Containers on a network reach each other by name, across nodes.",
+network = CommandGroup(
+    "network", lazy=_LAZY, help="Manage networks. Containers on a network reach each other by name, across nodes."
 )
-def network() -> None:
-    pass
 
 
 @network.command(help="Create a network.")

@@ -19,9 +19,7 @@ _LAZY = {
 }
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the proxy that serves routes.")
-def proxy() -> None:
-    pass
+proxy = CommandGroup("proxy", lazy=_LAZY, help="Manage the proxy that serves routes.")
 
 
 @proxy.command(help="Display the proxy's settings: as they were set, and with the defaults filled in.")

@@ -41,13 +41,9 @@ _LAZY = {
 }
 
 
-@click.group(
-    cls=CommandGroup,
-    lazy=_LAZY,
-    help="Show the routes from host names to services. `--publish HOST:PORT/https` adds one.",
+route = CommandGroup(
+    "route", lazy=_LAZY, help="Show the routes from host names to services. `--publish HOST:PORT/https` adds one."
 )
-def route() -> None:
-    pass
 
 
 @route.command(

@@ -7,8 +7,7 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import (
-    echo_each_failure,
-    run_for_names,
+    change_each,
 )
 from pyswarm.cli.settings import Settings, pass_settings
 
@@ -19,6 +18,5 @@ from pyswarm.cli.settings import Settings, pass_settings
 def remove(settings: Settings, names: Sequence[str]) -> None:
     async def remove_one(client: ControlClient, name: str) -> None:
         await client.remove_service((await client.service(name)).id)
-        click.echo(name)
 
-    echo_each_failure(run_for_names(connect(settings), names, remove_one))
+    change_each(connect(settings), names, remove_one)

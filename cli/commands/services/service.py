@@ -1,7 +1,5 @@
 """`pyswarm service …`: the group. Each command is imported when it is used."""
 
-import click
-
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.lazy_group import Lazy
 
@@ -36,6 +34,4 @@ _LAZY = {
 }
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage services.")
-def service() -> None:
-    pass
+service = CommandGroup("service", lazy=_LAZY, help="Manage services.")

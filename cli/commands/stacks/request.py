@@ -10,19 +10,22 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.requirements import passed_over
+from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
 from pyswarm.cli.commands.stacks.inputs import Inputs, is_translated, parse_sources, read_sources
 from pyswarm.cli.commands.stacks.networks import adapt_networks, leaves_networks
-from pyswarm.cli.commands.stacks.wildcards import adapt_wildcards
 from pyswarm.cli.compose import StackFile
 from pyswarm.cli.compose.document import failure
 from pyswarm.cli.compose.refusals import locating_refusals
 from pyswarm.cli.records import ServiceRow, StackDeploy
 from pyswarm.common.specs.content_policy import ContentPolicy, content_policy
 from pyswarm.common.specs.formerly_ignored import loses_profile, parts_of, without
+from pyswarm.common.validation.routes import lacks_dns_provider
+from pyswarm.common.values.routes import format_address
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Reason, SwarmError
 from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.routes import ProxySpec, Route
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 
 
@@ -172,3 +175,29 @@ async def adapt_to_node_policies(client: ControlClient, parsed: StackFile) -> St
 def _without_keys(spec: ServiceSpec, keys: tuple[str, ...]) -> ServiceSpec:
     template = spec.task_template
     return replace(spec, task_template=replace(template, container_spec=without(template.container_spec, keys)))
+
+
+async def adapt_wildcards(client: ControlClient, parsed: StackFile) -> StackFile:
+    """Leave out, with a warning, the wildcard routes of manifests for which the cluster cannot obtain a certificate."""
+    if not _unserved_routes(parsed, ProxySpec()):
+        return parsed
+    unserved = _unserved_routes(parsed, await RoutesClient(client.channel).proxy_spec_if_supported())
+    echo_warnings(
+        [
+            f"{format_address(route)} is not routed: {route.host} needs a TLS Secret in the input, without "
+            "cert-manager, or a DNS provider (`pyswarm proxy update --dns-provider`)"
+            for route in unserved
+        ]
+    )
+    return replace(parsed, services=tuple(_without_routes(spec, unserved) for spec in parsed.services))
+
+
+def _unserved_routes(parsed: StackFile, settings: ProxySpec) -> list[Route]:
+    """Protected routes stay, so that the managers refuse the deploy: another route might serve their pages."""
+    routes = (route for spec in parsed.services for route in spec.endpoint_spec.routes)
+    return [route for route in routes if lacks_dns_provider(settings, route) and not route.options.is_protected]
+
+
+def _without_routes(spec: ServiceSpec, unserved: list[Route]) -> ServiceSpec:
+    routes = tuple(route for route in spec.endpoint_spec.routes if route not in unserved)
+    return replace(spec, endpoint_spec=replace(spec.endpoint_spec, routes=routes))

@@ -1,6 +1,7 @@
 """`pyswarm stack …`: the group, `ls`, `ps` and `services`. The other commands have their own modules."""
 
 from collections.abc import Sequence
+from typing import Any
 
 import click
 
@@ -8,12 +9,11 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import query_with, run_query
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.services.ls import echo_services, with_problems_assessed
-from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
+from pyswarm.cli.commands.services.ps import list_tasks, task_list_options
 from pyswarm.cli.commands.shared import (
     echo_list,
     filter_option,
     format_option,
-    no_trunc_option,
     parse_filters,
     quiet_option,
 )
@@ -22,7 +22,7 @@ from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services.service_rows import STACK_COLUMNS, stack_rows
-from pyswarm.proto.errors import NotFound
+from pyswarm.proto.errors import NotFound, SwarmError
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
@@ -51,9 +51,7 @@ _LAZY = {
 }
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage stacks: services described in a Compose file.")
-def stack() -> None:
-    pass
+stack = CommandGroup("stack", lazy=_LAZY, help="Manage stacks: services described in a Compose file.")
 
 
 @stack.command("ls", help="List stacks.")
@@ -67,30 +65,15 @@ def list_stacks(settings: Settings, format_: str, quiet: bool) -> None:
 
 
 @stack.command(help="List the tasks in the stack.")
-@filter_option
-@format_option
-@quiet_option
-@no_trunc_option
-@click.option("--no-resolve", is_flag=True, help="Do not map IDs to names")
+@task_list_options
 @click.argument("name", metavar="STACK")
 @pass_settings
-def ps(
-    settings: Settings,
-    filters: Sequence[str],
-    format_: str,
-    quiet: bool,
-    no_trunc: bool,
-    no_resolve: bool,
-    name: str,
-) -> None:
-    criteria = parse_filters(filters, TASK_FILTERS)
+def ps(settings: Settings, /, name: str, **options: Any) -> None:
+    async def find(client: ControlClient) -> tuple[TaskList, list[SwarmError]]:
+        await _services(client, name)
+        return await client.tasks(stack=name), []
 
-    async def find() -> TaskList:
-        async with connect(settings) as client:
-            await _services(client, name)
-            return await client.tasks(stack=name)
-
-    echo_tasks(run_query(find()), criteria, format_=format_, quiet=quiet, no_trunc=no_trunc, no_resolve=no_resolve)
+    list_tasks(settings, find, **options)
 
 
 @stack.command("services", help="List the services in the stack.")

@@ -8,11 +8,10 @@ from pyswarm.cli.client.backup_targets import BackupTargetsClient, connect_backu
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
-    echo_each_failure,
+    change_each,
     echo_list,
     format_option,
     quiet_option,
-    run_for_names,
 )
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
@@ -32,9 +31,7 @@ _LAZY = {
 }
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage backup targets.")
-def target() -> None:
-    pass
+target = CommandGroup("target", lazy=_LAZY, help="Manage backup targets.")
 
 
 @target.command("ls", help="List backup targets.")
@@ -52,11 +49,7 @@ def list_targets(settings: Settings, format_: str, quiet: bool) -> None:
 @click.argument("names", metavar="TARGET...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, names: Sequence[str]) -> None:
-    async def remove_one(client: BackupTargetsClient, name: str) -> None:
-        await client.remove(name)
-        click.echo(name)
-
-    echo_each_failure(run_for_names(connect_backup_targets(settings), names, remove_one))
+    change_each(connect_backup_targets(settings), names, BackupTargetsClient.remove)
 
 
 @target.command(help="Resume backups to a target that `pyswarm restore` has paused, and back up the cluster state now.")

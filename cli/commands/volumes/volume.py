@@ -55,14 +55,12 @@ cluster_option = click.option(
 )
 
 
-@click.group(
-    cls=CommandGroup,
+volume = CommandGroup(
+    "volume",
     lazy=_LAZY,
     help="Manage volumes. create, inspect, ls and rm act on this node's volumes and on cluster volumes, "
     "prune only on this node's, and the other commands on those of any node.",
 )
-def volume() -> None:
-    pass
 
 
 @volume.command("ls", help="List volumes.")

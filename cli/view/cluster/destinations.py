@@ -1,10 +1,10 @@
-"""Rows for `pyswarm notify ls`."""
+"""The output of `pyswarm notify ls` and `notify silence`."""
 
 from typing import Final
 
 from pyswarm.cli.view.table import Row, column
-from pyswarm.common.values.human import ago
-from pyswarm.proto.v1.notifications_pb2 import Destination
+from pyswarm.common.values.human import ago, human_duration, utc_time
+from pyswarm.proto.v1.notifications_pb2 import Destination, Silence
 
 DESTINATION_COLUMNS: Final = (
     column("NAME", "Name"),
@@ -13,6 +13,7 @@ DESTINATION_COLUMNS: Final = (
     column("LAST DELIVERY", "LastDelivery"),
     column("ERROR", "Error"),
 )
+SILENCE_COLUMNS: Final = (column("TARGET", "Target"), column("ENDS", "EndsAt"), column("REMAINING", "Remaining"))
 
 
 def destination_row(destination: Destination, *, now: float) -> Row:
@@ -36,3 +37,12 @@ def _last_delivery(destination: Destination, now: float) -> str:
         state = "failing" if destination.error else "working"
         return f"{state} since {ago(destination.attempted_at, now).lower()}"
     return ago(destination.delivered_at, now)
+
+
+def silence_row(silence: Silence, *, now: float) -> Row:
+    remaining = human_duration(silence.ends_at - now)
+    return {"Target": silence.target, "EndsAt": utc_time(silence.ends_at), "Remaining": remaining}
+
+
+def silence_confirmation(silence: Silence) -> str:
+    return f"Silenced {'all alerts' if silence.target == '*' else silence.target} until {utc_time(silence.ends_at)}."

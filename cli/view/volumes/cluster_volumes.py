@@ -13,7 +13,7 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.common.specs.cluster_volumes import CLUSTER
-from pyswarm.common.values.human import binary_size, size
+from pyswarm.common.values.human import ago, binary_size, size
 from pyswarm.common.values.units import format_duration
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1.volumes_pb2 import PoolStatus
@@ -170,3 +170,22 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
 def _duration(seconds: float) -> str:
     """Round up, so that a loss is never understated."""
     return format_duration(math.ceil(seconds))
+
+
+def removal_notice(info: ClusterVolumeInfo, *, now: float) -> str:
+    """Return the warning of `volume rm`; "" if nothing is lost, or the managers will refuse: a service uses it."""
+    volume, cluster = info.volume, info.volume.cluster
+    # A volume that awaits its conversion has no data in a pool yet.
+    if cluster is None or cluster.is_removing or info.status.services or not (cluster.epoch or volume.copies):
+        return ""
+    amount = f" ({size(info.status.used_bytes)})" if info.status.used_bytes else ""
+    extras = {"standby": cluster.standby_node_id, "snapshots": cluster.snapshots, "retained copies": volume.copies}
+    parts = ", ".join([f"data{amount}", *(name for name, present in extras.items() if present)])
+    notice = f"removing cluster volume {volume.name} permanently deletes its {parts}."
+    if not volume.backups:
+        return f"{notice} It has no backup."
+    latest = volume.backups[-1]
+    return (
+        f"{notice} Its latest backup was made {ago(latest.created_at, now).lower()}, and stays: "
+        f"`pyswarm volume target restore {latest.target} {volume.name} {latest.id}` restores it."
+    )

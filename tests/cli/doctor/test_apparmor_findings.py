@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from lib.fake_apparmor import FakeAppArmor
 
-from pyswarm.cli.doctor.apparmor_findings import apparmor_findings
 from pyswarm.cli.doctor.facts import AppArmorFacts, Finding
+from pyswarm.cli.doctor.machine_findings import apparmor_findings
 from pyswarm.cli.doctor.probe_node import probe_apparmor
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.apparmor import HostAppArmor

@@ -3,7 +3,7 @@
 from lib.backup_samples import NOW, SHOP_DATA, cluster_report
 from msgspec.structs import replace
 
-from pyswarm.cli.view.volumes.removal import removal_notice
+from pyswarm.cli.view.volumes.cluster_volumes import removal_notice
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
 from pyswarm.proto.model.volumes import ClusterVolume
 
