@@ -150,8 +150,7 @@ RAW_WRITERS = {
     "cli/commands/containers/stats.py",  # clears the screen
     "cli/commands/containers/stdio_stream.py",  # attach and exec
     "cli/commands/images/run_build.py",  # an archive
-    "cli/commands/images/transfer.py",  # an archive
-    "cli/commands/images/commit_export.py",  # an archive
+    "cli/atomic_file.py",  # an archive
     "cli/commands/shared.py",  # templates
     "cli/commands/usage.py",  # clears the screen
     "cli/commands/volumes/target_contents.py",  # a file from a backup, never to a terminal
