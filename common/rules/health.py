@@ -166,6 +166,7 @@ def _service_health(service: Service, facts: Assessment, desired: int, ports: Po
     if is_updating and health.reason in (HealthReason.STARTING, HealthReason.READY):
         health = replace(health, reason=HealthReason.UPDATING, message=f"it is being updated, and {health.message}")
     completed = sum(slot.reason is HealthReason.EXITED for slot in facts.slots)
+    completed = completed if service.spec.mode.is_job else min(completed, desired)
     return replace(health, serving=serving, missing=missing, completed=completed)
 
 

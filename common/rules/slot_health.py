@@ -126,8 +126,10 @@ def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReaso
         return (HealthState.DOWN, HealthReason.UPDATE_PAUSED) if update in PAUSED_UPDATES else None
     if last.state is TaskState.COMPLETE and not _restarts_after_success(service):
         return HealthState.COMPLETED, HealthReason.EXITED
-    # The orchestrator gives up a task and creates its replacement in one step. A job's run records its own failure.
-    if last.is_wanted or service.spec.mode.is_job:
+    # The orchestrator stops wanting an ended task when it decides on a replacement. A job's run records its failure.
+    policy = service.spec.task_template.restart_policy
+    may_give_up = policy.condition is RestartCondition.NONE or policy.max_attempts > 0
+    if last.is_wanted or not may_give_up or service.spec.mode.is_job:
         return None
     return HealthState.DOWN, HealthReason.GIVEN_UP
 

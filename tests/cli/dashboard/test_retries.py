@@ -128,4 +128,4 @@ async def test_the_mirror_assesses_the_services_of_managers_that_report_no_healt
         SimpleNamespace(channel=None, info=partial(asyncio.sleep, 0, info), tasks=lambda **_: asyncio.sleep(0, tasks))
     )
     await mirror.refresh()
-    assert mirror.state.services["web"].health.reason == "given-up"
+    assert mirror.state.services["web"].health.state == "down"

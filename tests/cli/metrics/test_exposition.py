@@ -35,7 +35,8 @@ def full_readings(**changes: object) -> Readings:
         "memory_total_bytes": 8,
         "restarting_containers": [{"name": "db"}],
     }
-    service = {"id": "s1", "oom_killed_tasks": 1, "is_autoscale_at_max": False, "job_succeeded_at": 5, **SERVICE}
+    service = {"state": "serving", "reason": "ready"}
+    service |= {"id": "s1", "oom_killed_tasks": 1, "is_autoscale_at_max": False, "job_succeeded_at": 5, **SERVICE}
     service |= {"rolled_back_at": 5, "is_cron_run_failed": False, "cron_run_overdue_at": 5}
     parts = {
         "raft": raft_pb2.RaftStatusResponse(group={"standings": [member]}, hostnames={"n1": HOSTNAME}),

@@ -13,7 +13,7 @@ from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.objects import Listeners, Task
 from pyswarm.proto.model.spec import CronSchedule, Dependency, PortConfig, ReplicatedJob, RestartPolicy, UpdateConfig
-from pyswarm.proto.model.states import FailureAction, RestartCondition, StartCondition, UpdateOrder
+from pyswarm.proto.model.states import Availability, FailureAction, RestartCondition, StartCondition, UpdateOrder
 from pyswarm.proto.v1 import types_pb2
 
 IMAGE = "registry.lab:5000/web:1"
@@ -241,3 +241,20 @@ def test_a_client_of_older_managers_comes_to_the_same_result_from_listed_tasks()
         desired = service_counts(world.snapshot, service).desired
         result = assess(world.service("web"), listed, desired=desired, lost_node_ids=(), now=world.clock.now())
         assert result.health == health(world)
+
+
+def test_a_global_task_is_not_given_up_in_the_moment_after_its_node_returns() -> None:
+    world = running(is_global=True)
+    world.kill("n1")
+    world.run_for(10)
+    world.reconnect("n1")
+    assert verdict(world) == ("starting", "starting", 2, 1)
+
+
+def test_no_more_replicas_have_completed_than_are_desired() -> None:
+    world = running(is_global=True, restart=NEVER)
+    for task in world.running("web"):
+        world.end(task)
+    world.drain("n1", Availability.PAUSE)
+    world.run_for(1)
+    assert (health(world).state, health(world).completed) == ("completed", 2)
