@@ -24,9 +24,12 @@ def test_routes_without_a_task_alert_and_a_finished_step_does_not(tmp_path_facto
             listed = routes.lab.host("m1").run("pyswarm", "alerts", "--format", "json", check=False).stdout
             return {(row["Alert"], row["Subject"]): row for row in map(json.loads, listed.splitlines())}
 
+        cluster.pyswarm("node", "update", "--label-add", "rack=a", "m1")
+        on_rack = {"placement": {"constraints": ["node.labels.rack==a"]}}
+        once = {"restart_policy": {"condition": "none"}}
         services = {
-            "web": {"image": image, "ports": ["shop.test:8000/https"]},
-            "migrate": {"image": image, "entrypoint": ["sh", "-c", "exit 0"], "restart": "no"},
+            "web": {"image": image, "ports": ["shop.test:8000/https"], "deploy": on_rack},
+            "migrate": {"image": image, "entrypoint": ["sh", "-c", "exit 0"], "deploy": once},
         }
         file = Path(directory, "shop.json")
         file.write_text(json.dumps({"services": services}))
@@ -38,11 +41,8 @@ def test_routes_without_a_task_alert_and_a_finished_step_does_not(tmp_path_facto
         assert "it exited with status 0" in explanation
         assert "--force" not in explanation
 
-        nowhere = "node.labels.rack==none"
-        routes.create_backend("edge", "edge.test:8000/https", "--mode", "global", "--constraint", nowhere)
-        pyswarm(
-            "service", "update", "--detach", "--constraint-add", nowhere, "--update-order", "stop-first", "shop_web"
-        )
+        routes.create_backend("edge", "edge.test:8000/https", "--mode", "global", "--constraint", "node.labels.rack==b")
+        cluster.pyswarm("node", "update", "--label-rm", "rack", "m1")
         routes.wait_for(client, "https://shop.test/", status=503)
         down_at = time.monotonic()
         keys = {("PyswarmRouteDown", "shop_web"), ("PyswarmRouteDown", "edge")}
@@ -60,6 +60,6 @@ def test_routes_without_a_task_alert_and_a_finished_step_does_not(tmp_path_facto
         assert "https://edge.test is down" in pyswarm("route", "ls")
         assert "down since" in pyswarm("why", "shop_web")
 
-        cluster.pyswarm("service", "update", "--constraint-rm", nowhere, "shop_web")
+        cluster.pyswarm("node", "update", "--label-add", "rack=a", "m1")
         routes.wait_for(client, "https://shop.test/")
         cluster.until(lambda: ("PyswarmRouteDown", "shop_web") not in alerts(), "the alert to end", timeout_seconds=90)
