@@ -123,7 +123,6 @@ def rotation_status(root_ca: RootCA, snapshot: Snapshot) -> pb.RootRotationStatu
 
 def _requested_ca(request: pb.RotateRootCARequest, current: RootCA, *, now: float) -> RootCA:
     """Return the validated CA of the request, or a generated one. Raises InvalidArgument."""
-    # Imported here, because an idle manager does not need them in memory.
     if not request.certificate_pem:
         if request.key_pem or request.external_cas:
             raise InvalidArgument(
