@@ -50,9 +50,7 @@ class Services(NamedTuple):
 
 def services_by_listener(parts: ManagerParts, features: Sequence[Feature], ca: CAServicer) -> Services:
     shared = [*_user_services(parts, features), *(service for feature in features for service in feature.services)]
-    user_bootstrap = UserBootstrapServicer(
-        signer=parts.signer, clock=parts.clock, check_time=parts.check_time, **parts.store_access
-    )
+    user_bootstrap = UserBootstrapServicer(signer=parts.signer, check_time=parts.check_time, **parts.store_access)
     return Services(
         mutual=[
             *shared,
@@ -74,7 +72,7 @@ def services_by_listener(parts: ManagerParts, features: Sequence[Feature], ca: C
 
 
 def _user_services(parts: ManagerParts, features: Sequence[Feature]) -> list[AddServicer]:
-    store, engine, clock, entropy, access = parts.store, parts.engine, parts.clock, parts.entropy, parts.store_access
+    store, engine, clock, access = parts.store, parts.engine, parts.clock, parts.store_access
     audit = AuditServicer(
         auditor=parts.auditor,
         recorder=parts.recorder,
@@ -83,12 +81,10 @@ def _user_services(parts: ManagerParts, features: Sequence[Feature]) -> list[Add
         clock=clock,
         open_channel=parts.open_channel,
     )
-    control = ControlServicer(
-        features=features, runtime_socket=parts.config.paths.runtime_socket, clock=clock, entropy=entropy, **access
-    )
-    images = ClusterImagesServicer(clock=clock, dispatcher=parts.dispatcher, **access)
+    control = ControlServicer(features=features, runtime_socket=parts.config.paths.runtime_socket, **access)
+    images = ClusterImagesServicer(dispatcher=parts.dispatcher, **access)
     membership = RaftMembershipServicer(consensus=engine, writer=parts.writer, ping=parts.ping)
-    rotations = RootRotationsServicer(consensus=engine, **parts.issuer)
+    rotations = RootRotationsServicer(signer=parts.signer, check_time=parts.check_time, **access)
     return [
         parts.relay.add_to_server,
         partial(add_AuditServicer_to_server, audit),
@@ -97,10 +93,10 @@ def _user_services(parts: ManagerParts, features: Sequence[Feature]) -> list[Add
         partial(add_ClusterImagesServicer_to_server, images),
         partial(add_LogsServicer_to_server, LogsServicer(parts.broker, engine)),
         partial(add_NeedsServicer_to_server, NeedsServicer(store, parts.broker.questions, features)),
-        partial(add_NetworksServicer_to_server, NetworksServicer(entropy=entropy, **access)),
+        partial(add_NetworksServicer_to_server, NetworksServicer(**access)),
         partial(add_OverviewServicer_to_server, OverviewServicer(store, engine, clock)),
         partial(add_RaftMembershipServicer_to_server, membership),
         partial(add_RaftOperationsServicer_to_server, parts.raft_operations),
         partial(add_RootRotationsServicer_to_server, rotations),
-        partial(add_UsersServicer_to_server, UsersServicer(clock=clock, entropy=entropy, **access)),
+        partial(add_UsersServicer_to_server, UsersServicer(**access)),
     ]

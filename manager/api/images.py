@@ -1,18 +1,16 @@
 """The ClusterImages service: push, list, watch and remove images stored in the cluster. Runs on the leader."""
 
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Any
+from typing import Any, Unpack
 
-from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.operations import cluster_images as decide
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Selector, Store
-from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.store.store import Selector
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.model.users import UserRole
@@ -20,20 +18,9 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 
 
-class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
-    def __init__(
-        self,
-        *,
-        store: Store,
-        writer: Writer,
-        consensus: Consensus,
-        clock: Clock,
-        dispatcher: Callable[[], Dispatcher | None],
-    ) -> None:
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._clock = clock
+class ClusterImagesServicer(StoreServicer, layers_pb2_grpc.ClusterImagesServicer):
+    def __init__(self, *, dispatcher: Callable[[], Dispatcher | None], **access: Unpack[StoreAccess]) -> None:
+        super().__init__(**access)
         self._dispatcher = dispatcher
 
     async def PushClusterImage(self, request: pb.PushClusterImageRequest, context: Any) -> pb.ClusterImageStatus:
@@ -63,8 +50,7 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
     async def ListClusterImages(
         self, request: pb.ListClusterImagesRequest, context: Any
     ) -> pb.ListClusterImagesResponse:
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         if request.name:
             return list_response(snapshot, _readable(decide.images_named(snapshot, request.name)))
         return list_response(snapshot, (await visible_part(snapshot, caller_rights())).all(ClusterImage))

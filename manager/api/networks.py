@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.validation.network import RESERVED_NAMES, validate_network
@@ -20,16 +19,14 @@ from pyswarm.manager.api.access.scope import stack_of
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_networks, one_network
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.operations.attachments import connect, connect_standalone, disconnect, disconnect_standalone
 from pyswarm.manager.core.operations.network_removal import is_used, prune_networks, remove_network
 from pyswarm.manager.core.operations.networks import create_network
 from pyswarm.manager.core.references.networks import awaits_upgrade, check_networks_supported
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.network_views import NetworkViewUpdate
@@ -42,13 +39,7 @@ from pyswarm.proto.v1 import networks_pb2_grpc, types_pb2
 Result = TypeVar("Result")
 
 
-class NetworksServicer(networks_pb2_grpc.NetworksServicer):
-    def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, entropy: Entropy) -> None:
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._entropy = entropy
-
+class NetworksServicer(StoreServicer, networks_pb2_grpc.NetworksServicer):
     async def CreateNetwork(self, request: pb.CreateNetworkRequest, context: Any) -> pb.CreateNetworkResponse:
         spec = from_message(request.spec, NetworkSpec)
         validate_network(spec)
@@ -63,8 +54,7 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         return pb.CreateNetworkResponse(network=to_message(created, types_pb2.Network), warnings=warnings)
 
     async def ListNetworks(self, request: pb.ListNetworksRequest, context: Any) -> Any:
-        await self._consensus.read_barrier()
-        snapshot, worker_id, rights = self._store.view, _calling_worker(), caller_rights()
+        snapshot, worker_id, rights = await self._read(), _calling_worker(), caller_rights()
         visible = await visible_part(snapshot, rights)
 
         def scan_networks() -> tuple[list[Network], list[str], list[NetworkViewUpdate]]:

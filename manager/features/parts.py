@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, TypedDict
+from typing import Any
 
 import grpc.aio
 
@@ -17,23 +17,15 @@ from pyswarm.manager.api.identity.ca import CAStatusServicer
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
 from pyswarm.manager.api.relay.servicer import RelayServicer
+from pyswarm.manager.api.servicer import StoreAccess
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.core.ca.signer import Signer
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.raft.engine import RaftEngine
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.v1 import raft_pb2
-
-
-class StoreAccess(TypedDict):
-    """The keyword arguments that nearly every servicer takes."""
-
-    store: Store
-    writer: Writer
-    consensus: Consensus
 
 
 @dataclass(kw_only=True)
@@ -62,7 +54,13 @@ class ManagerParts:
 
     @property
     def store_access(self) -> StoreAccess:
-        return {"store": self.store, "writer": self.writer, "consensus": self.engine}
+        return {
+            "store": self.store,
+            "writer": self.writer,
+            "consensus": self.engine,
+            "clock": self.clock,
+            "entropy": self.entropy,
+        }
 
     @property
     def issuer(self) -> dict[str, Any]:
@@ -77,8 +75,6 @@ class ManagerParts:
             recorder=self.recorder,
             forwarder=self.forwarder,
             dispatcher=self.dispatcher,
-            clock=self.clock,
-            entropy=self.entropy,
             **self.store_access,
         )
 

@@ -4,20 +4,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
 from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.ca.tokens import rotate_join_token
 from pyswarm.manager.core.operations.cluster import update_cluster
 from pyswarm.manager.core.operations.floating_address import check_floating_address
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import Internal, InvalidArgument
 from pyswarm.proto.model.objects import Cluster
@@ -29,18 +25,11 @@ from pyswarm.proto.v1 import types_pb2
 log = get_logger(__name__)
 
 
-class ClusterMethods:
+class ClusterMethods(StoreServicer):
     """Mixed into the Control servicer."""
 
-    _store: Store
-    _writer: Writer
-    _consensus: Consensus
-    _entropy: Entropy
-    _clock: Clock
-
     async def GetCluster(self, request: pb.GetClusterRequest, context: Any) -> types_pb2.Cluster:
-        await self._consensus.read_barrier()
-        message = to_message(caller_rights().redact(require_cluster(self._store.view)), types_pb2.Cluster)
+        message = to_message(caller_rights().redact(require_cluster(await self._read())), types_pb2.Cluster)
         if request.omit_join_tokens:
             message.root_ca.ClearField("join_tokens")
         return message
@@ -70,8 +59,7 @@ class ClusterMethods:
         return to_message(caller_rights().redact(require_cluster(self._store.view)), types_pb2.Cluster)
 
     async def GetUnlockKey(self, request: pb.GetUnlockKeyRequest, context: Any) -> pb.UnlockKey:
-        await self._consensus.read_barrier()
-        cluster = require_cluster(self._store.view)
+        cluster = require_cluster(await self._read())
         return pb.UnlockKey(key=cluster.unlock_key, version=cluster.version)
 
     async def RotateJoinToken(self, request: pb.RotateJoinTokenRequest, context: Any) -> types_pb2.JoinTokens:

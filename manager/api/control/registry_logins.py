@@ -8,18 +8,15 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.common.values.logins import parse_registry, username_of
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.control.cluster import require_cluster
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.operations import registry_logins as decide
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.formats import can_store
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, OutcomeUnknown, PermissionDenied, Unavailable, Unreachable
 from pyswarm.proto.model.logins import ANONYMOUS, Login, StoredLogin
@@ -34,13 +31,9 @@ LOGIN_BYTES_MAX: Final = 16 * 1024
 _REGISTRY_SECONDS: Final = 20.0
 
 
-class RegistryLoginMethods:
+class RegistryLoginMethods(StoreServicer):
     """Mixed into the Control servicer."""
 
-    _store: Store
-    _writer: Writer
-    _consensus: Consensus
-    _clock: Clock
     _runtime_socket: Path | None
 
     async def SetRegistryLogin(self, request: pb.SetRegistryLoginRequest, context: Any) -> pb.SetRegistryLoginResponse:
@@ -76,8 +69,7 @@ class RegistryLoginMethods:
     async def ListRegistryLogins(
         self, request: pb.ListRegistryLoginsRequest, context: Any
     ) -> pb.ListRegistryLoginsResponse:
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         logins = [_summary(stored) for stored in require_cluster(snapshot).logins]
         for service in filter(caller_rights().can_see, snapshot.services()) if request.with_services else ():
             logins += [_summary(stored, service.spec.name) for stored in service.logins]
@@ -85,8 +77,7 @@ class RegistryLoginMethods:
 
     async def GetRemoteImage(self, request: pb.GetRemoteImageRequest, context: Any) -> pb.GetRemoteImageResponse:
         registry = parse_reference(request.reference).registry
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         services = filter(caller_rights().can_see, filter(None, map(snapshot.service_by_name, request.services)))
         refusals: list[NotFound | PermissionDenied] = []
         stored = decide.logins_for(snapshot, request.reference, services)

@@ -9,25 +9,22 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.validation.secrets_configs import validate_payload
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, permitted
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import Rotation, prune_payloads, rotate_payload, versions_of
 from pyswarm.manager.core.operations.secrets import create_payload, relabel_payload
 from pyswarm.manager.core.references.payloads import newest_config, newest_secret
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.gather import Decide, IndependentCreation
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Config, Secret
@@ -94,13 +91,9 @@ def config_remove_decision(request: pb.RemoveConfigRequest, rights: Rights) -> D
     return lambda snapshot: remove_payload(snapshot, one_config(snapshot, request.id, rights.can_see))
 
 
-class PayloadMethods:
+class PayloadMethods(StoreServicer):
     """Mixed into the Control servicer."""
 
-    _store: Store
-    _writer: Writer
-    _consensus: Consensus
-    _entropy: Entropy
     _features: Sequence[Feature]
 
     async def CreateSecret(self, request: pb.CreateSecretRequest, context: Any) -> types_pb2.Secret:
@@ -121,8 +114,7 @@ class PayloadMethods:
         return pb.RemoveSecretResponse()
 
     async def ListSecrets(self, request: pb.ListSecretsRequest, context: Any) -> pb.ListSecretsResponse:
-        await self._consensus.read_barrier()
-        snapshot = await visible_part(self._store.view, caller_rights())
+        snapshot = await visible_part(await self._read(), caller_rights())
         secrets = [to_message(secret, types_pb2.Secret) for secret in find_secrets(snapshot, request.ids)]
         return pb.ListSecretsResponse(secrets=secrets, version=snapshot.version)
 

@@ -9,14 +9,11 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
+from typing import Any, Unpack
 
 from msgspec.structs import replace
 
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
-from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.rotation_waits import rotation_warnings
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.common.validation.specs import validate_node_spec
@@ -36,16 +33,15 @@ from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node
+from pyswarm.manager.api.servicer import StoreAccess
 from pyswarm.manager.core.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.core.leader.roles import check_demotion
 from pyswarm.manager.core.operations.nodes import check_can_be_manager, remove_node
 from pyswarm.manager.core.orchestrator.moves.rebalance import PlannedMove, check_can_be_rebalanced, rebalance
 from pyswarm.manager.core.tasks.names import task_name
-from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.core.volumes.copies import name_of_node
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
 from pyswarm.proto.model.objects import Node
@@ -68,31 +64,15 @@ class ControlServicer(
     control_pb2_grpc.ControlServicer,
 ):
     def __init__(
-        self,
-        *,
-        store: Store,
-        writer: Writer,
-        consensus: Consensus,
-        clock: Clock,
-        entropy: Entropy,
-        features: Sequence[Feature],
-        runtime_socket: Path | None = None,
+        self, *, features: Sequence[Feature], runtime_socket: Path | None = None, **access: Unpack[StoreAccess]
     ) -> None:
         """`runtime_socket` connects to this node's runtime, which queries registries."""
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._clock = clock
-        self._service_list = ServiceListEncoder(store)
+        super().__init__(**access)
+        self._service_list = ServiceListEncoder(self._store)
         self._listed_nodes = EncodingCache(pb.ListNodesResponse, "nodes", types_pb2.Node)
         self._nodes_of_tasks = EncodingCache(pb.ListTasksResponse, "nodes", types_pb2.Node)
-        self._entropy = entropy
         self._runtime_socket = runtime_socket
         self._features = features
-
-    async def _read(self) -> Snapshot:
-        await self._consensus.read_barrier()
-        return self._store.view
 
     # -- this manager
 
@@ -245,11 +225,6 @@ def _move_message(snapshot: Snapshot, move: PlannedMove) -> pb.PlannedMove:
     return pb.PlannedMove(
         task_id=move.task.id,
         name=task_name(snapshot, move.task),
-        from_node=_node_display_name(snapshot, move.task.node_id),
-        to_node=_node_display_name(snapshot, move.to_node),
+        from_node=name_of_node(snapshot, move.task.node_id),
+        to_node=name_of_node(snapshot, move.to_node),
     )
-
-
-def _node_display_name(snapshot: Snapshot, node_id: str) -> str:
-    node = snapshot.node(node_id)
-    return node_id if node is None else node_name(node)

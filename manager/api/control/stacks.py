@@ -6,8 +6,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.newer_fields import check_keeps_route_options
@@ -22,6 +20,7 @@ from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.api.feature import Feature, StackWrite
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
 from pyswarm.manager.core.operations.stack_history import check_unchanged_since
 from pyswarm.manager.core.operations.stacks import (
@@ -35,11 +34,8 @@ from pyswarm.manager.core.operations.stacks import (
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Service, Stack
@@ -47,15 +43,10 @@ from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 
 
-class StackMethods:
+class StackMethods(StoreServicer):
     """Mixed into the Control servicer."""
 
-    _store: Store
-    _writer: Writer
-    _consensus: Consensus
-    _entropy: Entropy
     _features: Sequence[Feature]
-    _clock: Clock
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
         return await self._write_stack(await self._validated_decision(request))
@@ -81,8 +72,7 @@ class StackMethods:
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
         decide = await self._validated_decision(request)
-        await self._consensus.read_barrier()
-        snapshot, rights = self._store.view, caller_rights()
+        snapshot, rights = await self._read(), caller_rights()
         with rights.masking_errors():
             plan, outcome = decide(snapshot)
             authorize(rights, snapshot, plan.changes)

@@ -10,10 +10,9 @@ from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.listing import networks_with
 from pyswarm.manager.api.selection import find_nodes, find_services, find_tasks, in_stack
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -31,11 +30,9 @@ class TaskListing(Struct, frozen=True):
     alike_revisions: list[str]
 
 
-class TaskMethods:
+class TaskMethods(StoreServicer):
     """Mixed into the Control servicer."""
 
-    _store: Store
-    _consensus: Consensus
     _nodes_of_tasks: EncodingCache
 
     async def ListTasks(self, request: pb.ListTasksRequest, context: Any) -> Any:

@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any, cast
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.rpc.identity import check_caller
 from pyswarm.common.specs.newer_fields import (
     check_keeps_newer_fields,
@@ -28,6 +27,7 @@ from pyswarm.manager.api.control.read_ahead import read_ahead
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import one_service
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.operations import services
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
@@ -38,8 +38,6 @@ from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.gather import Decide, gather
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotLeader, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.model.objects import AsSent, Service
@@ -48,14 +46,10 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 
-class WriteMethods:
+class WriteMethods(StoreServicer):
     """Mixed into the Control servicer."""
 
-    _store: Store
-    _writer: Writer
-    _entropy: Entropy
     _features: Sequence[Feature]
-    _clock: Clock
 
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> types_pb2.Service:
         rights = caller_rights()

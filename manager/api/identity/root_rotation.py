@@ -2,13 +2,11 @@
 
 from collections.abc import Callable
 from heapq import nsmallest
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
 from cryptography import x509
 from msgspec.structs import replace
 
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.external_ca import validate_external_cas
 from pyswarm.common.pki.imported_ca import import_ca
@@ -16,15 +14,13 @@ from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
 from pyswarm.common.rules.rotation_waits import can_skip, display_name, rotation_waits
 from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.api.control.cluster import require_cluster
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.ca import rotation
 from pyswarm.manager.core.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
 from pyswarm.manager.core.ca.signer import Signer
 from pyswarm.manager.core.operations.cluster import updated_cluster
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import check_understood, from_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Cluster, ExternalCA, RootCA
@@ -37,24 +33,12 @@ log = get_logger(__name__)
 WAITS_MAX: Final = 100  # how many blocking nodes a rotation's status lists
 
 
-class RootRotationsServicer(root_rotation_pb2_grpc.RootRotationsServicer):
+class RootRotationsServicer(StoreServicer, root_rotation_pb2_grpc.RootRotationsServicer):
     def __init__(
-        self,
-        *,
-        consensus: Consensus,
-        store: Store,
-        writer: Writer,
-        clock: Clock,
-        entropy: Entropy,
-        signer: Signer,
-        check_time: Callable[[], None] = lambda: None,
+        self, *, signer: Signer, check_time: Callable[[], None] = lambda: None, **access: Unpack[StoreAccess]
     ) -> None:
         """`check_time` raises while `clock` is known to be wrong."""
-        self._consensus = consensus
-        self._store = store
-        self._writer = writer
-        self._clock = clock
-        self._entropy = entropy
+        super().__init__(**access)
         self._signer = signer
         self._check_time = check_time
 
@@ -65,8 +49,7 @@ class RootRotationsServicer(root_rotation_pb2_grpc.RootRotationsServicer):
         spec = from_message(request.spec, ClusterSpec) if request.HasField("spec") else None
         if spec is not None:
             validate_cluster_spec(spec)
-        await self._consensus.read_barrier()
-        new_ca = _requested_ca(request, require_cluster(self._store.view).root_ca, now=now)
+        new_ca = _requested_ca(request, require_cluster(await self._read()).root_ca, now=now)
         ticket_key_pem, unlock_key = key_to_pem(new_key()), self._entropy.bytes(UNLOCK_KEY_BYTES)
 
         def decide(snapshot: Snapshot) -> Cluster:
@@ -95,8 +78,7 @@ class RootRotationsServicer(root_rotation_pb2_grpc.RootRotationsServicer):
         return await self._write(decide, why="the operator aborted the root rotation")
 
     async def GetRootRotation(self, request: pb.GetRootRotationRequest, context: Any) -> pb.RootRotationStatus:
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         return rotation_status(require_cluster(snapshot).root_ca, snapshot)
 
     async def _write(self, decide: Callable[[Snapshot], Cluster], *, why: str) -> pb.RootRotationStatus:

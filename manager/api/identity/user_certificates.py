@@ -5,9 +5,8 @@ useless without that key.
 """
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
-from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import key_id_of
 from pyswarm.common.pki.invitation import InvitationToken, parse_invitation
@@ -19,16 +18,14 @@ from pyswarm.common.validation.users import key_label
 from pyswarm.manager.api.audit.auditor import note_key
 from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.identity.ca import manager_addresses
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.ca.issue import public_key_of
 from pyswarm.manager.core.ca.profile import Profile
 from pyswarm.manager.core.ca.root import certificate_to_pem
 from pyswarm.manager.core.ca.signer import Signer
 from pyswarm.manager.core.operations.users import NEW_INVITATION_REMEDY, holder_of, redeem_invitation
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.users import User, UserKey
@@ -40,23 +37,11 @@ log = get_logger(__name__)
 CERTIFICATE_SECONDS: Final = 30 * 24 * 3600.0
 
 
-class UserBootstrapServicer(users_pb2_grpc.UserBootstrapServicer):
-    def __init__(
-        self,
-        *,
-        store: Store,
-        writer: Writer,
-        consensus: Consensus,
-        signer: Signer,
-        clock: Clock,
-        check_time: Callable[[], None],
-    ) -> None:
+class UserBootstrapServicer(StoreServicer, users_pb2_grpc.UserBootstrapServicer):
+    def __init__(self, *, signer: Signer, check_time: Callable[[], None], **access: Unpack[StoreAccess]) -> None:
         """`check_time` raises while `clock` is known to be wrong."""
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
+        super().__init__(**access)
         self._signer = signer
-        self._clock = clock
         self._check_time = check_time
 
     async def CertifyUser(self, request: pb.CertifyUserRequest, context: Any) -> pb.CertifyUserResponse:

@@ -4,20 +4,17 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Any
 
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.invitation import SECRET_BYTES, make_invitation
 from pyswarm.common.rpc.identity import current_caller, current_user
 from pyswarm.manager.api.access.scope import check_scope
 from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.identity.user_certificates import cluster_contact, requested_key
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.operations import users as decide
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Overrun, Store
-from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.store.store import Overrun
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.users import Invitation, User, UserSpec
 from pyswarm.proto.v1 import users_pb2 as pb
@@ -26,14 +23,7 @@ from pyswarm.proto.v1 import users_pb2_grpc
 log = get_logger(__name__)
 
 
-class UsersServicer(users_pb2_grpc.UsersServicer):
-    def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, clock: Clock, entropy: Entropy) -> None:
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._clock = clock
-        self._entropy = entropy
-
+class UsersServicer(StoreServicer, users_pb2_grpc.UsersServicer):
     async def CreateUser(self, request: pb.CreateUserRequest, context: Any) -> pb.Enrollment:
         spec, user_id = from_message(request.spec, UserSpec), self._entropy.new_id()
 
@@ -74,8 +64,7 @@ class UsersServicer(users_pb2_grpc.UsersServicer):
         return pb.Enrollment(user=to_message(user, pb.User), invitation=invitation, cluster=contact)
 
     async def ListUsers(self, request: pb.ListUsersRequest, context: Any) -> pb.ListUsersResponse:
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         users = [decide.find_user(snapshot, reference) for reference in request.users]
         users = users or sorted(snapshot.all(User), key=lambda user: user.spec.name.casefold())
         return pb.ListUsersResponse(users=[to_message(user, pb.User) for user in users])

@@ -5,9 +5,8 @@ state in between, so a build survives a change of leader.
 """
 
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Unpack
 
-from pyswarm.common.clock import Clock
 from pyswarm.common.dockerfile.flags import Platform, parse_platform
 from pyswarm.common.specs.refusals import raise_refusals
 from pyswarm.manager.api.access.images import is_foreign, owner_of, write_refusals
@@ -18,15 +17,13 @@ from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.images import list_response
 from pyswarm.manager.api.relay.build_nodes import choose_build_node
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.image_watch import ImageWatch
 from pyswarm.manager.core.operations.cluster_images import BuildOrigin, current_image, images_named, name_of, push_image
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import InvalidArgument, NoLeader, PermissionDenied
 from pyswarm.proto.model.objects import ClusterImage, Node
 from pyswarm.proto.model.users import UserRole
@@ -37,24 +34,14 @@ NAMES_MAX: Final = 100
 INPUTS_DIGEST_LENGTH_MAX: Final = 100
 
 
-class RelayedImages:
+class RelayedImages(StoreServicer):
     """`dispatcher` returns None unless this manager is the leader."""
 
     def __init__(
-        self,
-        *,
-        store: Store,
-        writer: Writer,
-        consensus: Consensus,
-        recorder: Recorder,
-        clock: Clock,
-        dispatcher: Callable[[], Dispatcher | None],
+        self, *, recorder: Recorder, dispatcher: Callable[[], Dispatcher | None], **access: Unpack[StoreAccess]
     ) -> None:
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
+        super().__init__(**access)
         self._recorder = recorder
-        self._clock = clock
         self._dispatcher = dispatcher
 
     def admit(self, request: pb.RelayRequest) -> tuple[Node, str]:
@@ -87,8 +74,7 @@ class RelayedImages:
     async def locate(self, request: pb.LocateImageRequest) -> layers_pb2.AssignedImage:
         """Return how a node can fetch a base image from other nodes; empty if it is not a cluster image."""
         image_watch, rights = self._image_watch(), caller_rights()
-        await self._consensus.read_barrier()
-        snapshot, reference = self._store.view, request.reference
+        snapshot, reference = await self._read(), request.reference
         is_pinned = "@" in reference
         image = next(iter(images_named(snapshot, reference)), None) if is_pinned else current_image(snapshot, reference)
         if is_foreign(rights, snapshot, reference) or (image is not None and not rights.can_read_image(image)):

@@ -7,12 +7,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
 import grpc
 
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.rpc.forward import LeaderForwarder
 from pyswarm.common.rpc.handlers import ReportedRefusal
 from pyswarm.common.rpc.identity import current_caller
@@ -23,10 +21,8 @@ from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.relay.authorizer import Authorizer
 from pyswarm.manager.api.relay.images import RelayedImages
 from pyswarm.manager.api.relay.relay import Relay
+from pyswarm.manager.api.servicer import StoreAccess
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, OutcomeUnknown, PermissionDenied, Reason, Unavailable
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.v1 import layers_pb2
@@ -42,22 +38,17 @@ class RelayServicer:
     def __init__(
         self,
         *,
-        store: Store,
-        consensus: Consensus,
         broker: LogBroker,
         recorder: Recorder,
         forwarder: LeaderForwarder,
-        entropy: Entropy,
-        writer: Writer,
-        clock: Clock,
         dispatcher: Callable[[], Dispatcher | None],
+        **access: Unpack[StoreAccess],
     ) -> None:
+        store, consensus = access["store"], access["consensus"]
         self._forwarder = forwarder
-        self._relay = Relay(store=store, consensus=consensus, entropy=entropy)
+        self._relay = Relay(store=store, consensus=consensus, entropy=access["entropy"])
         self._authorizer = Authorizer(store=store, consensus=consensus, broker=broker, recorder=recorder)
-        self._images = RelayedImages(
-            store=store, writer=writer, consensus=consensus, recorder=recorder, clock=clock, dispatcher=dispatcher
-        )
+        self._images = RelayedImages(recorder=recorder, dispatcher=dispatcher, **access)
         self._authorize_handler = grpc.unary_unary_rpc_method_handler(
             self.Authorize, pb.AuthorizeRelayRequest.FromString, pb.RelayedTask.SerializeToString
         )

@@ -40,7 +40,7 @@ def alerts(
         external_cas=lambda: parts.ca_status.CheckExternalCAs(ca_pb2.CheckExternalCAsRequest(), None),
         query_port=parts.relay.query_port,
     )
-    notifications = NotificationsServicer(clock=clock, **parts.store_access)
+    notifications = NotificationsServicer(**parts.store_access)
     return Feature(
         name="alerts",
         services=[

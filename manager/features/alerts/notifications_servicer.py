@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from pyswarm.common.clock import Clock
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.features.alerts.delivery import Message, check_url, deliver
 from pyswarm.manager.features.alerts.destinations import (
     add_destination,
@@ -12,21 +12,12 @@ from pyswarm.manager.features.alerts.destinations import (
     resume_destination,
 )
 from pyswarm.manager.features.alerts.silences import active_silences, end_silence, set_silence
-from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.notifications import SEVERITIES, Destination, Silence
 from pyswarm.proto.v1 import notifications_pb2 as pb
 from pyswarm.proto.v1 import notifications_pb2_grpc
 
 
-class NotificationsServicer(notifications_pb2_grpc.NotificationsServicer):
-    def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._clock = clock
-
+class NotificationsServicer(StoreServicer, notifications_pb2_grpc.NotificationsServicer):
     async def AddDestination(self, request: pb.AddDestinationRequest, context: Any) -> pb.Destination:
         destination = Destination(
             request.name,
@@ -34,8 +25,7 @@ class NotificationsServicer(notifications_pb2_grpc.NotificationsServicer):
             minimum_severity=request.minimum_severity,
             is_heartbeat=request.is_heartbeat,
         )
-        await self._consensus.read_barrier()
-        add_destination(self._store.view, destination)  # fail before a process is started
+        add_destination(await self._read(), destination)  # fail before a process is started
         await check_url(destination)
         async with self._writer.serialized():
             await self._writer.update(lambda snapshot: add_destination(snapshot, destination))
@@ -54,8 +44,7 @@ class NotificationsServicer(notifications_pb2_grpc.NotificationsServicer):
         return _without_url(destination_named(self._store.view, request.name))
 
     async def TestDestination(self, request: pb.DestinationName, context: Any) -> pb.Destination:
-        await self._consensus.read_barrier()
-        destination = destination_named(self._store.view, request.name)
+        destination = destination_named(await self._read(), request.name)
         if destination.is_paused:
             return _without_url(destination)
         body = f"Destination {destination.id} works. This message was requested with pyswarm notify test."
@@ -78,8 +67,7 @@ class NotificationsServicer(notifications_pb2_grpc.NotificationsServicer):
         return pb.Silence(target=silence.id, ends_at=silence.ends_at)
 
     async def ListSilences(self, request: pb.ListSilencesRequest, context: Any) -> pb.ListSilencesResponse:
-        await self._consensus.read_barrier()
-        silences = active_silences(self._store.view, now=self._clock.now())
+        silences = active_silences(await self._read(), now=self._clock.now())
         return pb.ListSilencesResponse(silences=[pb.Silence(target=s.id, ends_at=s.ends_at) for s in silences])
 
     async def EndSilence(self, request: pb.EndSilenceRequest, context: Any) -> pb.EndSilenceResponse:

@@ -5,16 +5,15 @@ Every call is audited, including reads.
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import aclosing, contextmanager, nullcontext
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
 from pyswarm.common.backup.listed_backup import listed_backup
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.restic.output import ResticNode
 from pyswarm.common.restic.repository import CLUSTER_REFERENCE
 from pyswarm.manager.api.audit.operations import shorten
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.features.backups import target_contents as contents
 from pyswarm.manager.features.backups.cluster_backup_writer import cluster_repository_lock
 from pyswarm.manager.features.backups.rights import check_may_read_files
@@ -28,9 +27,6 @@ from pyswarm.manager.features.backups.target_contents import (
     volume_path,
 )
 from pyswarm.manager.features.backups.target_reader import StoredBackup, TargetReader
-from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
 from pyswarm.proto.model.volumes import VolumeOperation
@@ -41,16 +37,10 @@ CALLS_MAX: Final = 4
 """The limit on concurrent calls, for admins and others separately. Each runs restic, which holds an index in memory."""
 
 
-class TargetBackupsServicer(backup_targets_pb2_grpc.TargetBackupsServicer):
-    def __init__(
-        self, *, store: Store, writer: Writer, consensus: Consensus, recorder: Recorder, clock: Clock, entropy: Entropy
-    ) -> None:
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
+class TargetBackupsServicer(StoreServicer, backup_targets_pb2_grpc.TargetBackupsServicer):
+    def __init__(self, *, recorder: Recorder, **access: Unpack[StoreAccess]) -> None:
+        super().__init__(**access)
         self._recorder = recorder
-        self._clock = clock
-        self._entropy = entropy
         self._calls_by_is_admin = {True: 0, False: 0}
 
     async def ListTargetVolumes(self, request: pb.BackupTargetName, context: Any) -> pb.ListTargetVolumesResponse:
@@ -142,8 +132,7 @@ class TargetBackupsServicer(backup_targets_pb2_grpc.TargetBackupsServicer):
                 await reader.set_protection(backup, is_protected=is_protected)
         # A backup that started meanwhile may have missed the protection markers. Check that none is running; if one has
         # already finished, `confirm_protection` sees its effect.
-        await self._consensus.read_barrier()
-        contents.check_protectable(self._store.view, target, volumes)
+        contents.check_protectable(await self._read(), target, volumes)
         backups = [await reader.confirm_protection(backup, is_protected=is_protected) for backup in backups]
         ids = [(backup.volume, backup.snapshot.short_id) for backup in backups]
         await self._writer.update(

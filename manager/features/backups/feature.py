@@ -15,14 +15,13 @@ from pyswarm.proto.v1.backup_targets_pb2_grpc import (
 
 
 def backups(parts: ManagerParts) -> Feature:
-    clock, access = parts.clock, parts.store_access
-    targets = BackupTargetsServicer(clock=clock, **access)
-    contents = TargetBackupsServicer(recorder=parts.recorder, clock=clock, entropy=parts.entropy, **access)
+    targets = BackupTargetsServicer(**parts.store_access)
+    contents = TargetBackupsServicer(recorder=parts.recorder, **parts.store_access)
     return Feature(
         name="backups",
         services=[
             partial(add_BackupTargetsServicer_to_server, targets),
             partial(add_TargetBackupsServicer_to_server, contents),
         ],
-        leader_loops=lambda _: [Loop("backups", partial(back_up_cluster, parts.store, parts.writer, clock))],
+        leader_loops=lambda _: [Loop("backups", partial(back_up_cluster, parts.store, parts.writer, parts.clock))],
     )

@@ -4,14 +4,11 @@ import asyncio
 from typing import Any, Final
 
 from pyswarm.common.backup.backup_file import parse_key
-from pyswarm.common.clock import Clock
 from pyswarm.common.restic.repository import check_target_url
 from pyswarm.manager.api.control.cluster import require_cluster
+from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.features.backups import targets as decide
 from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to, repository_of
-from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import BackupTarget
@@ -22,13 +19,7 @@ CHECK_TIMEOUT_SECONDS: Final = 60.0
 """Without this timeout, restic would retry an unreachable store for up to 15 minutes."""
 
 
-class BackupTargetsServicer(backup_targets_pb2_grpc.BackupTargetsServicer):
-    def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._clock = clock
-
+class BackupTargetsServicer(StoreServicer, backup_targets_pb2_grpc.BackupTargetsServicer):
     async def CreateBackupTarget(self, request: pb.CreateBackupTargetRequest, context: Any) -> pb.BackupTarget:
         parse_key(request.key)
         check_target_url(request.url)

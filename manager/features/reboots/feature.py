@@ -15,7 +15,7 @@ from pyswarm.proto.v1.reboots_pb2_grpc import add_RollingRebootsServicer_to_serv
 def reboots(parts: ManagerParts, pools: PoolReports) -> Feature:
     engine, clock, entropy = parts.engine, parts.clock, parts.entropy
     read_health = health_reader(engine, engine.report, pools, clock)
-    servicer = RollingRebootsServicer(read_health=read_health, clock=clock, entropy=entropy, **parts.store_access)
+    servicer = RollingRebootsServicer(read_health=read_health, **parts.store_access)
     return Feature(
         name="reboots",
         services=[partial(add_RollingRebootsServicer_to_server, servicer)],

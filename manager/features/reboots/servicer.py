@@ -2,22 +2,18 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.features.reboots.checks import ClusterHealth, cluster_obstacles
 from pyswarm.manager.features.reboots.loop import HealthReader
 from pyswarm.manager.features.reboots.preview import outages
 from pyswarm.manager.features.reboots.requests import cancel, new_operation, resume, set_window, start
 from pyswarm.manager.features.reboots.window import window_start
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.formats import check_writable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, Reboots, RebootWindow
@@ -30,22 +26,9 @@ SIMULATED_NODES_MAX: Final = 100
 _NOT_SIMULATED: Final = f"unknown: a dry run simulates only {SIMULATED_NODES_MAX} nodes; name this one"
 
 
-class RollingRebootsServicer(reboots_pb2_grpc.RollingRebootsServicer):
-    def __init__(
-        self,
-        *,
-        consensus: Consensus,
-        store: Store,
-        writer: Writer,
-        clock: Clock,
-        entropy: Entropy,
-        read_health: HealthReader,
-    ) -> None:
-        self._consensus = consensus
-        self._store = store
-        self._writer = writer
-        self._clock = clock
-        self._entropy = entropy
+class RollingRebootsServicer(StoreServicer, reboots_pb2_grpc.RollingRebootsServicer):
+    def __init__(self, *, read_health: HealthReader, **access: Unpack[StoreAccess]) -> None:
+        super().__init__(**access)
         self._read_health = read_health
 
     async def StartReboot(self, request: pb.StartRebootRequest, context: Any) -> pb.RebootStatus:
@@ -54,8 +37,7 @@ class RollingRebootsServicer(reboots_pb2_grpc.RollingRebootsServicer):
 
     async def PlanReboot(self, request: pb.StartRebootRequest, context: Any) -> pb.RebootPreview:
         check_understood(request)
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         operation = self._operation_for(request, snapshot)
         check_writable(start(snapshot, operation).changes, snapshot)
         return await asyncio.to_thread(_preview, snapshot, operation, self._read_health(snapshot), self._clock.now())

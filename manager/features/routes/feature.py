@@ -23,9 +23,7 @@ from pyswarm.proto.v1.routes_pb2_grpc import add_RoutesServicer_to_server
 
 
 def routes(parts: ManagerParts) -> Feature:
-    servicer = RoutesServicer(
-        clock=parts.clock, broker=parts.broker, query_port=parts.relay.query_port, **parts.store_access
-    )
+    servicer = RoutesServicer(broker=parts.broker, query_port=parts.relay.query_port, **parts.store_access)
     return Feature(
         name="routes",
         services=[partial(add_RoutesServicer_to_server, servicer)],

@@ -3,16 +3,16 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
-from typing import Any
+from typing import Any, Unpack
 
 from msgspec.structs import replace
 
-from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.pem_files import certificate_to_pem, parse_certificates
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.references.proxy_network import has_routes, proxy_settings, routed_services
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, removal_warnings
@@ -29,11 +29,8 @@ from pyswarm.manager.features.routes.settings import update_proxy, with_defaults
 from pyswarm.manager.features.routes.status import pending_routes, proxy_problem, reload_seconds
 from pyswarm.manager.features.routes.table import all_routes, proxy_ports
 from pyswarm.manager.features.routes.task_pools import sticky_problems
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
@@ -44,27 +41,14 @@ from pyswarm.proto.v1 import logs_pb2, routes_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import routes_pb2 as pb
 
 
-class RoutesServicer(routes_pb2_grpc.RoutesServicer):
-    def __init__(
-        self,
-        *,
-        store: Store,
-        writer: Writer,
-        consensus: Consensus,
-        clock: Clock,
-        broker: LogBroker,
-        query_port: QueryPort,
-    ) -> None:
+class RoutesServicer(StoreServicer, routes_pb2_grpc.RoutesServicer):
+    def __init__(self, *, broker: LogBroker, query_port: QueryPort, **access: Unpack[StoreAccess]) -> None:
         self._broker = broker
         self._query_port = query_port
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._clock = clock
+        super().__init__(**access)
 
     async def ListRoutes(self, request: pb.ListRoutesRequest, context: Any) -> pb.ListRoutesResponse:
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         if not has_routes(snapshot) and not snapshot.ids_by(HostCertificate, "challenge", YES):
             return pb.ListRoutesResponse()
 
@@ -94,8 +78,7 @@ class RoutesServicer(routes_pb2_grpc.RoutesServicer):
                 yield message
 
     async def GetProxy(self, request: pb.GetProxyRequest, context: Any) -> pb.ProxyInfo:
-        await self._consensus.read_barrier()
-        return _proxy_info(self._store.view)
+        return _proxy_info(await self._read())
 
     async def UpdateProxy(self, request: pb.UpdateProxyRequest, context: Any) -> pb.ProxyInfo:
         spec, fields = from_message(request.spec, ProxySpec), frozenset(request.fields)

@@ -22,7 +22,7 @@ from pyswarm.proto.v1.volumes_pb2_grpc import add_VolumesServicer_to_server
 
 def volumes(parts: ManagerParts, pools: PoolReports) -> Feature:
     store, writer, clock, query_node = parts.store, parts.writer, parts.clock, parts.relay.query_storage
-    servicer = VolumesServicer(pools=pools, clock=clock, entropy=parts.entropy, **parts.store_access)
+    servicer = VolumesServicer(pools=pools, **parts.store_access)
     stack_volumes = StackVolumesServicer(recorder=parts.recorder, query_node=query_node, **parts.store_access)
     reports = VolumeReportsServicer(store=store, writer=writer, clock=clock, pools=pools)
     return Feature(

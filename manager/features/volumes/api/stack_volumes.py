@@ -6,7 +6,7 @@ manager/features/volumes/stack_volumes.py decides. The node's side is worker/age
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
@@ -16,15 +16,13 @@ from pyswarm.manager.api.access.images import is_foreign
 from pyswarm.manager.api.audit.operations import name_of_node, shorten
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.operations.cluster_images import images_named, is_up
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.volumes import stack_volumes as rules
 from pyswarm.manager.features.volumes.stack_volumes import stack_volumes
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import images_of
@@ -39,20 +37,12 @@ IMAGE_NODES_MAX: Final = 3
 IMAGE_QUERY_SECONDS: Final = 5.0
 
 
-class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
+class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServicer):
     def __init__(
-        self,
-        *,
-        store: Store,
-        writer: Writer,
-        consensus: Consensus,
-        recorder: Recorder,
-        query_node: Callable[[str, bytes], Awaitable[bytes]],
+        self, *, recorder: Recorder, query_node: Callable[[str, bytes], Awaitable[bytes]], **access: Unpack[StoreAccess]
     ) -> None:
         """`query_node` sends a serialized request to the agent of the node with that id, and returns its answer."""
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
+        super().__init__(**access)
         self._recorder = recorder
         self._query_node = query_node
 
@@ -68,8 +58,7 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
     ) -> pb.RemoveStackVolumeResponse:
         stack, name, node_id, rights = request.stack, request.name, request.node_id, caller_rights()
         check_stack_request(rights, stack)
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         await asyncio.to_thread(rules.check_removable, snapshot, stack, name, node_id)
         authorize(rights, snapshot, rules.forget_volume(snapshot, name, node_id).changes)
         node = snapshot.node(node_id)
@@ -104,8 +93,7 @@ class StackVolumesServicer(node_storage_pb2_grpc.StackVolumesServicer):
         return answer
 
     async def GetImageVolumes(self, request: pb.GetImageVolumesRequest, context: Any) -> pb.GetImageVolumesResponse:
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         if is_foreign(caller_rights(), snapshot, request.reference):
             return pb.GetImageVolumesResponse()
         services = filter(caller_rights().can_see, filter(None, map(snapshot.service_by_name, request.services)))

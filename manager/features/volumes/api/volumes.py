@@ -5,13 +5,12 @@ The decisions are in manager/features/volumes.
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Unpack
 
-from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.core.volumes.data_sources import local_data_problem
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
@@ -31,12 +30,9 @@ from pyswarm.manager.features.volumes.requests import back_up, discard, forget, 
 from pyswarm.manager.features.volumes.restore_request import restore, unchanged_volumes
 from pyswarm.manager.features.volumes.transitions import cancel
 from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
-from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
-from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
 from pyswarm.proto.v1 import volumes_pb2 as pb
@@ -47,22 +43,15 @@ log = get_logger(__name__)
 _Decide = Callable[[Snapshot, ManagedVolume], Plan]
 
 
-class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
-    def __init__(
-        self, *, store: Store, writer: Writer, consensus: Consensus, clock: Clock, entropy: Entropy, pools: PoolReports
-    ) -> None:
+class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
+    def __init__(self, *, pools: PoolReports, **access: Unpack[StoreAccess]) -> None:
         self._pools = pools
-        self._store = store
-        self._writer = writer
-        self._consensus = consensus
-        self._clock = clock
-        self._entropy = entropy
+        super().__init__(**access)
 
     async def ListManagedVolumes(
         self, request: pb.ListManagedVolumesRequest, context: Any
     ) -> pb.ListManagedVolumesResponse:
-        await self._consensus.read_barrier()
-        snapshot = self._store.view
+        snapshot = await self._read()
         may_have_unrecorded = request.with_unrecorded and snapshot.count("home")
         if not snapshot.count("volume") and not self._pools.by_node and not may_have_unrecorded:
             return pb.ListManagedVolumesResponse()
@@ -114,8 +103,7 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         return await self._start(verify, request.volume)
 
     async def PlanVolumeRestore(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeRestorePlan:
-        await self._consensus.read_barrier()
-        snapshot, now = self._store.view, self._clock.now()
+        snapshot, now = await self._read(), self._clock.now()
         volume = one_volume(snapshot, request.volume.name, request.volume.node)
         plan = restore(snapshot, volume, now=now, new_id=self._entropy.new_id, **_restore_options(request))
         operation = plan.written(VolumeOperation, snapshot.version)
@@ -137,8 +125,7 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         return pb.ForgetVolumeResponse()
 
     async def GetVolumeOperation(self, request: pb.VolumeOperationId, context: Any) -> pb.VolumeOperation:
-        await self._consensus.read_barrier()
-        return to_message(one_operation(self._store.view, request.id), pb.VolumeOperation)
+        return to_message(one_operation(await self._read(), request.id), pb.VolumeOperation)
 
     async def CancelVolumeOperation(self, request: pb.VolumeOperationId, context: Any) -> pb.VolumeOperation:
         async with self._writer.serialized():
