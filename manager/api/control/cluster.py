@@ -10,8 +10,7 @@ from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.ca.tokens import rotate_join_token
-from pyswarm.manager.core.operations.cluster import update_cluster
-from pyswarm.manager.core.operations.floating_address import check_floating_address
+from pyswarm.manager.core.operations.cluster import check_floating_address, update_cluster
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message

@@ -5,20 +5,24 @@ Store events that change nothing visible to users are left out.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Final
 
 from msgspec import Struct
 
 from pyswarm.common.specs.autoscale import format_autoscale
-from pyswarm.manager.api.explain.backup_events import backup_events
 from pyswarm.manager.api.explain.conditions import condition_changes
-from pyswarm.manager.api.explain.reboot_events import reboot_events
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.networks import OVERLAY
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Attachment, Config, Network, Node, Revision, Scale, Secret, Service, Stack, Task
-from pyswarm.proto.model.reboots import Reboots
-from pyswarm.proto.model.volumes import ManagedVolume
+from pyswarm.proto.model.reboots import RebootOperation, RebootPhase, Reboots, RebootState
+from pyswarm.proto.model.volumes import Backup, ManagedVolume
+
+BACKUPS_MAX: Final = 500
+"""The maximum number of backups that a volume's record lists. The repository may have more."""
+
 
 KINDS = ("node", "service", "task", "secret", "config", "stack", "network", "volume")
 
@@ -49,6 +53,46 @@ def user_events(events: Sequence[Event], snapshot: Snapshot) -> list[UserEvent]:
         if isinstance(event.object, Node) and isinstance(event.old, Node) and event.action == "update":
             result += _condition_events(event.old, event.object)
     return result
+
+
+def reboot_events(old: object, new: Reboots) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield a node's id and the attributes of its event, whenever its turn advances."""
+    if (after := new.operation) is None:
+        return
+    before = old.operation if isinstance(old, Reboots) else None
+    if before is None or before.id != after.id:
+        before = RebootOperation()
+    for result in after.results[len(before.results) :]:
+        outcome = {"reboot": "skipped", "message": result.skip_reason} if result.skip_reason else {"reboot": "done"}
+        yield result.node_id, {"name": result.hostname, **outcome}
+    if (step := after.step) is None:
+        return
+    earlier_phase = RebootPhase.UNSET if before.step is None else before.step.phase
+    if after.state is not RebootState.RUNNING and after.state is not before.state:
+        message = {"message": after.message} if after.message else {}
+        yield step.node_id, {"name": step.hostname, "reboot": after.state.name.lower(), **message}
+    elif after.state is not before.state or step.phase is not earlier_phase:
+        yield step.node_id, {"name": step.hostname, "reboot": step.phase.name.lower()}
+
+
+def backup_events(old: ManagedVolume, new: ManagedVolume) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield the events, except for backups to the policy's target: those are derived from the volume's status."""
+    if old.backups == new.backups:
+        return
+    before, after = ({(b.target, b.id): b for b in volume.backups} for volume in (old, new))
+    for latest in new.backups[-1:]:
+        if new.policy.target not in ("", latest.target) and (latest.target, latest.id) not in before:
+            yield "backup", _attributes(latest)
+    for key, backup in before.items():
+        if key in after and after[key].is_protected != backup.is_protected:
+            yield "backup-protected" if after[key].is_protected else "backup-unprotected", _attributes(backup)
+        elif key not in after and len(after) < BACKUPS_MAX:  # a full list may merely have dropped it
+            yield "backup-expired", _attributes(backup)
+
+
+def _attributes(backup: Backup) -> dict[str, str]:
+    created = datetime.fromtimestamp(backup.created_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return {"backup": backup.id, "target": backup.target, "created": created}
 
 
 def _condition_events(old: Node, new: Node) -> Iterator[UserEvent]:

@@ -16,10 +16,9 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.common.rpc.identity import Caller, current_caller
-from pyswarm.manager.core.ca.docker_api import docker_api_profile
 from pyswarm.manager.core.ca.issue import check_clock, check_valid_for_client
 from pyswarm.manager.core.ca.lifetimes import record_certificate_until
-from pyswarm.manager.core.ca.profile import node_profile
+from pyswarm.manager.core.ca.profile import docker_api_profile, node_profile
 from pyswarm.manager.core.ca.renewal import (
     certified_node,
     certified_role,

@@ -5,13 +5,20 @@ request. A longer certificate lifetime is remembered after it is shortened, beca
 must be rejected until the last of them has expired.
 """
 
+from ipaddress import ip_address, ip_network
+
 from msgspec.structs import replace
 
+from pyswarm.common.rules.floating_address import parse_floating_address
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
-from pyswarm.proto.model.objects import Cluster
+from pyswarm.proto.model.objects import Cluster, Network
 from pyswarm.proto.model.spec import ClusterSpec
+
+_REMEDY = "Choose an unused address of the nodes' LAN."
 
 
 def update_cluster(
@@ -54,6 +61,25 @@ def updated_cluster(
     return replace(
         cluster, spec=_with_immutable_fields(cluster.spec, spec), unlock_key=key, older_certificates_until=until
     )
+
+
+def check_floating_address(snapshot: Snapshot, address: str) -> None:
+    """Raise InvalidArgument if the cluster cannot use `address`."""
+    parse_floating_address(address)
+    for node in snapshot.nodes():
+        path = node.description.data_path
+        own_addresses = (
+            node.status.addr,
+            path.address if path is not None else "",
+            node.manager_status.addr.rpartition(":")[0] if node.manager_status is not None else "",
+        )
+        if address in own_addresses and not node.status.has_left:
+            raise InvalidArgument(f"{address} is the address of node {node_name(node)}", remedy=_REMEDY)
+    for network in snapshot.all(Network):
+        for subnet in network.subnets:
+            if ip_address(address) in ip_network(subnet.subnet):
+                message = f"{address} is in the subnet {subnet.subnet} of network {network.spec.name}"
+                raise InvalidArgument(message, remedy=_REMEDY)
 
 
 def _with_immutable_fields(stored: ClusterSpec, spec: ClusterSpec) -> ClusterSpec:

@@ -19,8 +19,8 @@ from pyswarm.manager.core.leader.failures import failure_cause
 from pyswarm.manager.core.references.proxy_network import has_routes
 from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.features.alerts.counter_window import GAP_SECONDS_MAX, CounterWindow
-from pyswarm.manager.features.alerts.floating_address import floating_address_alerts
 from pyswarm.manager.features.alerts.predicates import cluster
+from pyswarm.manager.features.alerts.predicates.cluster import floating_address_alerts
 from pyswarm.manager.features.alerts.predicates.failures import failure_alerts, follower_failure_alerts
 from pyswarm.manager.features.alerts.predicates.findings import (
     Findings,

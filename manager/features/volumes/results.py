@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.api.explain.backup_events import BACKUPS_MAX
+from pyswarm.manager.api.explain.events import BACKUPS_MAX
 from pyswarm.manager.core.volumes.cluster_state import SCHEDULE_REASON, cluster_of, with_cluster
 from pyswarm.manager.core.volumes.copies import (
     name_of_node,

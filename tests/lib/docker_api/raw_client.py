@@ -17,8 +17,8 @@ from pyswarm.engine.http.router import Router
 from pyswarm.engine.http.tls import TlsAcceptor
 from pyswarm.engine.node import Node
 from pyswarm.engine.server import Server
-from pyswarm.manager.core.ca.docker_api import docker_api_profile
 from pyswarm.manager.core.ca.issue import sign_locally
+from pyswarm.manager.core.ca.profile import docker_api_profile
 from pyswarm.manager.core.ca.root import certificate_to_pem
 from pyswarm.proto.paths import NodePaths
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from pyswarm.cli.view.cluster.after_restore import paused_automation_text
 from pyswarm.manager.core.dispatcher.floating_address import floating_assignments
 from pyswarm.manager.features.alerts.destinations import resume_destination
-from pyswarm.manager.features.alerts.floating_address import floating_address_alerts
+from pyswarm.manager.features.alerts.predicates.cluster import floating_address_alerts
 from pyswarm.manager.features.backups.targets import backup_delay_seconds
 from pyswarm.manager.features.reboots.requests import set_window
 from pyswarm.manager.member import restore

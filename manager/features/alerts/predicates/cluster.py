@@ -1,6 +1,6 @@
-"""The predicates for nodes, managers and CAs (pure)."""
+"""The predicates for nodes, managers, CAs and the floating address (pure)."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,6 +15,7 @@ from pyswarm.common.alerts.catalogue import (
     Subject,
     new_alert,
 )
+from pyswarm.common.rules.floating_address import floating_problem
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.human import human_duration
 from pyswarm.manager.features.alerts.counter_window import CounterWindow
@@ -52,6 +53,19 @@ def node_alerts(
             since = row.certificate_expires_at - renewal_seconds
             yield _node_alert("PyswarmNodeCertificateExpiring", node, since=since, duration=_duration(left_seconds))
         yield None
+
+
+def floating_address_alerts(snapshot: Snapshot, _now: float) -> Iterator[Alert]:
+    address = snapshot.cluster.floating_address if snapshot.cluster is not None else ""
+    if snapshot.cluster is not None and snapshot.cluster.is_floating_address_paused:
+        cause = (
+            "the cluster was restored from a backup, so new nodes do not take the address. "
+            f"Unless the original cluster still runs, run `pyswarm update --floating-address {address}`."
+        )
+        yield new_alert("PyswarmFloatingAddressFailed", CLUSTER, cause=cause, address=address)
+    elif address and (problem := floating_problem(address, snapshot.nodes())) is not None:
+        cause = f"{problem.message}. {problem.remedy}"
+        yield new_alert("PyswarmFloatingAddressFailed", CLUSTER, cause=cause, address=address)
 
 
 def _impairments(node: Node) -> Findings:

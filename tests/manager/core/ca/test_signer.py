@@ -20,9 +20,8 @@ from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.core.ca.cfssl_protocol import ExternalCAFailure, decode_response, verify_certificate
-from pyswarm.manager.core.ca.docker_api import docker_api_profile
 from pyswarm.manager.core.ca.issue import public_key_of, sign_locally
-from pyswarm.manager.core.ca.profile import Profile, node_profile
+from pyswarm.manager.core.ca.profile import Profile, docker_api_profile, node_profile
 from pyswarm.manager.core.ca.root import certificate_to_pem, new_key
 from pyswarm.manager.core.ca.signer import ExternalCAUnavailable, Signer
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.floating_address import floating_problem
 from pyswarm.manager.core.dispatcher.floating_address import PEERS_MAX, floating_assignments, sanitize_floating_status
-from pyswarm.manager.core.operations.floating_address import check_floating_address
+from pyswarm.manager.core.operations.cluster import check_floating_address
 from pyswarm.manager.features.alerts.detection import SNAPSHOT_RULES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument

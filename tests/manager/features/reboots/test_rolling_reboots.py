@@ -12,7 +12,7 @@ from lib.reboot_world import RebootWorld
 from msgspec.structs import replace
 
 from pyswarm.manager.api.control.explain import explain
-from pyswarm.manager.api.explain.reboot_events import reboot_events
+from pyswarm.manager.api.explain.events import reboot_events
 from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.core.tasks.node_reboots import reboot_request, rebooting_node_ids

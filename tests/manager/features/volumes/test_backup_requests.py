@@ -5,8 +5,7 @@ from lib.builders import a_cluster, a_node
 from lib.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
-from pyswarm.manager.api.explain.backup_events import BACKUPS_MAX
-from pyswarm.manager.api.explain.events import user_events
+from pyswarm.manager.api.explain.events import BACKUPS_MAX, user_events
 from pyswarm.manager.features.backups.targets import remove_target
 from pyswarm.manager.features.volumes import requests
 from pyswarm.manager.features.volumes.jobs import jobs_on
