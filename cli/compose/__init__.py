@@ -1,6 +1,7 @@
 """Parse Compose files into service specs. Pure: text in, specs or a located error out.
 
     document.py       a tree with source positions; loader/ builds it from YAML or JSON text
+    trees.py          walks such a tree, and returns changed copies of it
     interpolation.py  $VARIABLES; dot_env.py parses files with their values
     merge.py          several files → one tree
     reader.py         typed access to the tree; every error has file:line:column

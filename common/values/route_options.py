@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.values.routes import ANY_HOST, parse_host
-from pyswarm.common.values.units import format_duration, parse_bytes, parse_long_duration
+from pyswarm.common.values.units import format_duration, format_exact_bytes, parse_bytes, parse_long_duration
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.routes import NO_OPTIONS, RouteOptions
 
@@ -79,12 +79,6 @@ def _format_seconds(seconds: float) -> str:
     return format_duration(seconds) if seconds % DAY_SECONDS else f"{int(seconds) // DAY_SECONDS}d"
 
 
-def _format_size(size: int) -> str:
-    """Return a size without rounding, so that a plan shows every change."""
-    units = ((1024**3, "g"), (1024**2, "m"), (1024, "k"), (1, ""))
-    return next(f"{size // factor}{unit}" for factor, unit in units if size % factor == 0)
-
-
 class ValueOption(NamedTuple):
     field: str
     parse: Callable[[str], Any]
@@ -98,7 +92,7 @@ VALUE_OPTIONS: Final[Mapping[str, ValueOption]] = {
     "hsts": ValueOption("hsts_seconds", parse_hsts, _format_seconds),
     "timeout": ValueOption("timeout_seconds", parse_long_duration, _format_seconds),
     "websocket_timeout": ValueOption("websocket_timeout_seconds", parse_long_duration, _format_seconds),
-    "max_body_size": ValueOption("max_body_bytes", parse_bytes, _format_size),
+    "max_body_size": ValueOption("max_body_bytes", parse_bytes, format_exact_bytes),
 }
 """The options with a single value, by their key in stack files. `--publish` has dashes in place of underscores."""
 

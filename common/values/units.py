@@ -105,6 +105,12 @@ def format_bytes(size: int) -> str:
     return f"{value:.4g}PiB"
 
 
+def format_exact_bytes(size: int) -> str:
+    """Return a size as `parse_bytes` reads it, without rounding."""
+    units = ((1024**3, "g"), (1024**2, "m"), (1024, "k"), (1, ""))
+    return next(f"{size // factor}{unit}" for factor, unit in units if size % factor == 0)
+
+
 def parse_nano_cpus(text: str) -> int:
     """Return billionths of a CPU in text like `0.5` or `2`; finer than a billionth is refused."""
     try:

@@ -9,7 +9,7 @@ from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.nodes import Value
 from pyswarm.cli.kubernetes.reader import Reader, suggestion
 from pyswarm.common.validation.resources import MIN_MEMORY_BYTES
-from pyswarm.common.values.units import NANO_CPUS_PER_CPU, format_bytes, format_nano_cpus
+from pyswarm.common.values.units import NANO_CPUS_PER_CPU, format_bytes, format_exact_bytes, format_nano_cpus
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES
 
 GPU = "nvidia.com/gpu"
@@ -56,14 +56,6 @@ def read_resources(spec: Reader, containers: Sequence[Reader]) -> dict[str, Cont
     return {item.text("name"): _read([*defaults, item.child("resources", REQUIREMENTS)]) for item in containers}
 
 
-def size_text(size_bytes: int) -> str:
-    """Return an exact size as stack files write it."""
-    for suffix, unit in (("g", 1024**3), ("m", 1024**2), ("k", 1024)):
-        if size_bytes % unit == 0:
-            return f"{size_bytes // unit}{suffix}"
-    return str(size_bytes)
-
-
 def _read(levels: Sequence[Reader]) -> ContainerResources:
     limits: dict[str, Fraction] = {}
     requests: dict[str, Fraction] = {}
@@ -103,5 +95,5 @@ def _amounts(amounts: Mapping[str, Fraction], *, min_bytes: int) -> Value:
     millis, size_bytes = math.ceil(amounts.get("cpu", 0) * 1000), math.ceil(amounts.get("memory", 0))
     return {
         "cpus": format_nano_cpus(millis * NANO_CPUS_PER_CPU // 1000) if millis else None,
-        "memory": size_text(max(size_bytes, min_bytes)) if size_bytes else None,
+        "memory": format_exact_bytes(max(size_bytes, min_bytes)) if size_bytes else None,
     }

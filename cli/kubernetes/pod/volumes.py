@@ -9,11 +9,11 @@ from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.nodes import Value
 from pyswarm.cli.kubernetes.pod.downward_api import DownwardApi
 from pyswarm.cli.kubernetes.pod.projections import VOLUME_KINDS, ProjectedFile, Projections
-from pyswarm.cli.kubernetes.pod.resources import size_text
 from pyswarm.cli.kubernetes.pod_interface import STORAGE_PLUGINS, ClaimedVolume, PodContext
 from pyswarm.cli.kubernetes.reader import Reader, suggestion
 from pyswarm.common.rules.windows import is_windows_path
 from pyswarm.common.template.placeholders import escape_placeholders
+from pyswarm.common.values.units import format_exact_bytes
 
 MOUNTED_OBJECTS_LABEL = "io.pyswarm.mounted-objects"
 """Lists the mounted objects, so that renaming one replaces the tasks. Kustomize's hash suffixes rely on that."""
@@ -168,7 +168,7 @@ def _task_options(empty_dir: Reader) -> dict[str, Value]:
     if empty_dir.text("medium").startswith("HugePages"):
         empty_dir.error("medium", "HugePages is not supported", "Use medium: Memory.")
     elif empty_dir.choice("medium", ("Memory",)):
-        return {"memory": True, "size": size_text(size_bytes) if size_bytes else None}
+        return {"memory": True, "size": format_exact_bytes(size_bytes) if size_bytes else None}
     elif size_bytes:
         empty_dir.ignore("sizeLimit", "the size of a directory on disk is not limited")
     return {}
