@@ -145,6 +145,13 @@ class UserCluster:
         """Write to the store directly, as the leader's loops do."""
         self.do(self.leader.writer.write(changes))
 
+    def wait_until(self, holds: Callable[[], bool], what: str) -> None:
+        """Poll in the caller's thread, so that `holds` may call the managers."""
+        deadline = SYSTEM_CLOCK.monotonic() + TIMEOUT_SECONDS
+        while not holds():
+            assert SYSTEM_CLOCK.monotonic() < deadline, f"timed out waiting for {what}"
+            self.do(asyncio.sleep(0.05))
+
     def until_replicated(self) -> None:
         version = self.snapshot.version
         self.do(self._until(lambda: all(manager.store.view.version >= version for manager in self.managers)))

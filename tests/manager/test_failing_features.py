@@ -2,7 +2,7 @@
 
 import asyncio
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pkgutil import resolve_name
 from typing import Any
@@ -10,12 +10,10 @@ from typing import Any
 import pytest
 from lib.builders import a_service_spec
 from lib.route_api import PROXY, proxy_node, routed
-from lib.timeouts import TIMEOUT_SECONDS
 from lib.user_cluster import UserCluster, user_cluster
 from msgspec.structs import replace
 
 from pyswarm.common.backoff import Backoff
-from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.manager.core.leader import runner
 from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.store.changes import Create
@@ -112,10 +110,10 @@ def fail_and_recover(cluster: UserCluster, feature: str) -> None:
         leader = cluster.leader
         create(cluster, a_service_spec(f"bad-{feature}"))
         create(cluster, a_service_spec(f"good-{feature}"))
-        until(cluster, lambda: feature in failing_features(cluster), f"an alert for {feature}")
-        until(cluster, lambda: is_scheduled(cluster, f"good-{feature}"), f"a task while {feature} fails")
-    until(cluster, lambda: not failing_features(cluster), f"the end of the alert for {feature}")
-    until(cluster, lambda: is_scheduled(cluster, f"bad-{feature}"), f"a task after {feature} failed")
+        cluster.wait_until(lambda: feature in failing_features(cluster), f"an alert for {feature}")
+        cluster.wait_until(lambda: is_scheduled(cluster, f"good-{feature}"), f"a task while {feature} fails")
+    cluster.wait_until(lambda: not failing_features(cluster), f"the end of the alert for {feature}")
+    cluster.wait_until(lambda: is_scheduled(cluster, f"bad-{feature}"), f"a task after {feature} failed")
     assert cluster.leader is leader, feature
     assert not any(manager.task.done() for manager in cluster.managers), feature
 
@@ -146,10 +144,3 @@ def failing_features(cluster: UserCluster) -> set[str]:
     alerts = cluster.as_root(lambda channel: alerts_pb2_grpc.AlertsStub(channel).ListAlerts(request)).alerts
     summaries = (alert.summary for alert in alerts if alert.rule == "PyswarmFeatureFailing")
     return {summary.removeprefix("The feature ").split()[0] for summary in summaries}
-
-
-def until(cluster: UserCluster, holds: Callable[[], bool], what: str) -> None:
-    deadline = SYSTEM_CLOCK.monotonic() + TIMEOUT_SECONDS
-    while not holds():
-        assert SYSTEM_CLOCK.monotonic() < deadline, f"timed out waiting for {what}: {failing_features(cluster)}"
-        cluster.do(asyncio.sleep(0.05))

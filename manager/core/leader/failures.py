@@ -5,10 +5,10 @@ has not recurred for `FORGET_SECONDS`, so a loop must retry failed work sooner t
 """
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from types import TracebackType
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
@@ -49,17 +49,6 @@ class Failure:
     """In seconds since the epoch."""
     repeated_at: float
     """On the monotonic clock."""
-
-
-class Isolate(Protocol):
-    """`LoopFailures.isolate`, for a pure planner of many objects. A block that fails must leave nothing in the plan."""
-
-    def __call__(self, kind: Kind, id: str, /, *, step: str) -> AbstractContextManager[None]: ...
-
-
-def no_isolation(_kind: Kind, _id: str, /, *, step: str) -> AbstractContextManager[None]:  # noqa: ARG001
-    """Let errors pass, as a dry run must."""
-    return nullcontext()
 
 
 class FailureLog:

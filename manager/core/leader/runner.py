@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 from pyswarm.common.backoff import Backoff
 from pyswarm.common.log import get_logger
-from pyswarm.manager.core.leader.failures import TRANSIENT_ERRORS, FailureLog, LoopFailures, Work
+from pyswarm.manager.core.leader.failures import FORGET_SECONDS, TRANSIENT_ERRORS, FailureLog, LoopFailures, Work
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.watch import Overrun
 
@@ -42,23 +42,31 @@ async def run_loops(loops: Iterable[Loop], failure_log: FailureLog) -> None:
 
 
 async def _supervise(loop: Loop, failure_log: FailureLog) -> None:
-    supervisor, restarts = asyncio.current_task(), 0
-    assert supervisor is not None
+    restarts = 0
     with failure_log.of_loop(loop.feature) as failures:
         while True:
-            try:
-                # In a task of its own, because a task group in the loop may leave its task marked as cancelling.
-                await asyncio.create_task(retry_transient(partial(loop.run, failures), loop.feature), name=loop.feature)
-            except Exception as error:
-                if loop.is_vital:
-                    raise
-                restarts = restarts + 1 if failures.recent() else 0
-                failures.record(Work(), error)
-            else:
+            started_at = failure_log.clock.monotonic()
+            # In a task of its own, so that a loop that fails while it is cancelled does not undo the cancellation.
+            async with asyncio.TaskGroup() as group:
+                attempt = group.create_task(_run_once(loop, failures), name=loop.feature)
+            if attempt.result():
                 return
-            if supervisor.cancelling():
-                raise asyncio.CancelledError  # the loop failed while it was being cancelled
+            if failure_log.clock.monotonic() - started_at > FORGET_SECONDS:
+                restarts = 0
             await asyncio.sleep(RESTART.delay_seconds(restarts, jitter=0.5))
+            restarts += 1
+
+
+async def _run_once(loop: Loop, failures: LoopFailures) -> bool:
+    """Return whether the loop has finished without an error."""
+    try:
+        await retry_transient(partial(loop.run, failures), loop.feature)
+    except Exception as error:
+        if loop.is_vital:
+            raise
+        failures.record(Work(), error)
+        return False
+    return True
 
 
 async def retry_transient(call: Callable[[], Awaitable[T]], feature: str) -> T:

@@ -11,7 +11,8 @@ from typing import Final
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
-from pyswarm.manager.core.leader.failures import RETRY_FAILED_SECONDS, Isolate, LoopFailures
+from pyswarm.manager.core.isolation import Isolate
+from pyswarm.manager.core.leader.failures import RETRY_FAILED_SECONDS, LoopFailures
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.references.proxy_network import attached_services, has_routes
 from pyswarm.manager.features.routes.certificates.loop import manage_certificates

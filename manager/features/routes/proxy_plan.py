@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.core.leader.failures import Isolate
+from pyswarm.manager.core.isolation import Isolate
 from pyswarm.manager.core.operations.network_removal import network_removal_changes
 from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.operations.services import changed_service, created_service, new_service, removed_service

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.leader.failures import Isolate, no_isolation
+from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget
 from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, reboot_request

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.backup_labels import backup_label_problems, labelled_mounts, policy_of
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.leader.failures import Isolate
+from pyswarm.manager.core.isolation import Isolate
 from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
 from pyswarm.manager.core.volumes.locations import has_run, name_on_node
 from pyswarm.manager.core.volumes.records import create_or_update, find_record, record_for, with_current_node

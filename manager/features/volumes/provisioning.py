@@ -12,7 +12,7 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.leader.failures import Isolate, no_isolation
+from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, current_operation, is_new, with_cluster
 from pyswarm.manager.core.volumes.cluster_users import (
     ClusterUsers,

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.leader.failures import Isolate, no_isolation
+from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import is_usable, restore_reading_from
 from pyswarm.manager.features.volumes.health import DAY_SECONDS, last_success_at, next_backup_at

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.validation.routes import uses_dns
-from pyswarm.manager.core.leader.failures import Isolate, no_isolation
+from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.references.proxy_network import proxy_settings
 from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, needed_record

@@ -11,7 +11,7 @@ from pyswarm.common.restic.retention import ids_kept_by_rules
 from pyswarm.common.specs.cluster_volumes import SCHEDULED_SNAPSHOTS_MAX, cluster_options
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.common.values.keep_policy import parse_keep
-from pyswarm.manager.core.leader.failures import Isolate, no_isolation
+from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.volumes.cluster_state import SCHEDULE_REASON, cluster_of, is_healthy, with_cluster
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.features.volumes.cluster.builders import start_snapshot

@@ -10,7 +10,7 @@ from typing import Final
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.specs.cluster_volumes import cluster_options
-from pyswarm.manager.core.leader.failures import Isolate, no_isolation
+from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.volumes.cluster_state import (
