@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
-from pyswarm.common.docker_api.query_filters import parse_filters
 from pyswarm.common.docker_api.times import parse_timestamp
+from pyswarm.engine.docker_json.query_filters import parse_filters
 from pyswarm.engine.http.body import RequestReader
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.node import Node

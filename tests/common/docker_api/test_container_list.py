@@ -11,10 +11,10 @@ from pyswarm.common.docker_api.container_json import inspect_json
 from pyswarm.common.docker_api.container_state import ContainerView, join_records
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import select_images
-from pyswarm.common.docker_api.query_filters import parse_filters
 from pyswarm.engine.docker_json.container_rows import RowCache
 from pyswarm.engine.docker_json.image_json import summary_json
 from pyswarm.engine.docker_json.image_removal import check_removal
+from pyswarm.engine.docker_json.query_filters import parse_filters
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -13,10 +13,10 @@ from pyswarm.common.docker_api import events
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.frames import frame, log_bytes
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
-from pyswarm.common.docker_api.query_filters import parse_filters
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.docker_api.times import parse_timestamp, rfc3339
 from pyswarm.engine.docker_json.file_stat import stat_json
+from pyswarm.engine.docker_json.query_filters import parse_filters
 from pyswarm.engine.docker_json.stats import stats_json
 from pyswarm.engine.docker_json.top import top_json
 from pyswarm.proto.errors import InvalidArgument

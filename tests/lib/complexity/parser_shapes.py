@@ -28,7 +28,6 @@ from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, u
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
 from pyswarm.common import audit_record, printable, problems, procfs
 from pyswarm.common.backup import backup_file
-from pyswarm.common.docker_api import filters as docker_filters
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
 from pyswarm.common.docker_api.times import parse_time_or_age, parse_timestamp
@@ -74,6 +73,7 @@ from pyswarm.common.values.detach_keys import parse_keys
 from pyswarm.common.values.network_address import is_remote_host_address, unmapped_address
 from pyswarm.common.values.resolv_conf import parse_nameservers
 from pyswarm.common.values.text_encoding import encoding_of
+from pyswarm.engine.docker_json import query_filters
 from pyswarm.engine.docker_json.image_progress import platform_from_query
 from pyswarm.engine.docker_json.registry_auth import login_of
 from pyswarm.engine.docker_json.top import top_json
@@ -215,7 +215,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/values/cloud_registries.py:parse_cloud_registry": cloud_registries.parse_cloud_registry,
     "common/values/detach_keys.py:parse_keys": parse_keys,
     "common/values/logins.py:parse_registry": logins.parse_registry,
-    "common/docker_api/filters.py:parse_filters": lambda text: docker_filters.parse_filters(
+    "engine/docker_json/query_filters.py:parse_filters": lambda text: query_filters.parse_filters(
         json.dumps({"label": text.split(",")}), ["label"]
     ).labels({}),
     "common/docker_api/json_object.py:parse_json": parse_json,
