@@ -34,7 +34,7 @@ from pyswarm.common.docker_api.times import parse_time_or_age, parse_timestamp
 from pyswarm.common.node_config import parse as node_settings
 from pyswarm.common.pki import external_ca, invitation, join_token, pem_files, unlock_key
 from pyswarm.common.restic import output as restic_output
-from pyswarm.common.restic import repository, retention
+from pyswarm.common.restic import repository
 from pyswarm.common.rules import platforms, windows
 from pyswarm.common.rules.floating_address import parse_floating_address
 from pyswarm.common.specs import (
@@ -70,6 +70,7 @@ from pyswarm.common.values import (
 )
 from pyswarm.common.values import subnets as subnet_text
 from pyswarm.common.values.detach_keys import parse_keys
+from pyswarm.common.values.keep_policy import parse_keep
 from pyswarm.common.values.network_address import is_remote_host_address, unmapped_address
 from pyswarm.common.values.resolv_conf import parse_nameservers
 from pyswarm.common.values.text_encoding import encoding_of
@@ -210,7 +211,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/restic/repository.py:parse_credentials": lambda text: repository.parse_credentials(
         f"AZURE_ACCOUNT_KEY={text}"
     ),
-    "common/restic/retention.py:parse_keep": retention.parse_keep,
+    "common/values/keep_policy.py:parse_keep": parse_keep,
     "manager/features/backups/object_stores/requests.py:is_plain_word": store_requests.is_plain_word,
     "common/values/cloud_registries.py:parse_cloud_registry": cloud_registries.parse_cloud_registry,
     "common/values/detach_keys.py:parse_keys": parse_keys,
