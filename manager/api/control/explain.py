@@ -37,9 +37,9 @@ def explain(
     view = view_of(snapshot, rights)
     with rights.masking_errors():
         explanation = _explain(snapshot, view, name, commits, rights, now)
-    source = view if explanation.kind == "node" else snapshot
-    for feature in features:
-        explanation = feature.explain(source, explanation, now) if feature.explain else explanation
+        source = view if explanation.kind == "node" else snapshot
+        for feature in features:
+            explanation = feature.explain(source, explanation, now) if feature.explain else explanation
     return explanation if rights.scope is None else _masked(explanation, rights)
 
 

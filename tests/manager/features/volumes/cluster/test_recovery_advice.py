@@ -8,13 +8,18 @@ from lib.features import FEATURES
 from lib.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
+from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
+from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.features.volumes.cluster.requests import fail_over
 from pyswarm.manager.features.volumes.requests import back_up, move
 from pyswarm.manager.features.volumes.restore_request import restore
+from pyswarm.manager.hidden_names import VOLUME_ERROR
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import OperationPhase
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
@@ -217,3 +222,17 @@ def test_the_copy_on_a_machine_that_has_joined_again_is_reached_by_the_advice():
     follow(world, [world.status().problems[0].remedy])
     world.until(lambda: world.running("db"))
     assert world.data() == [1, 2]
+
+
+def test_why_hides_the_error_of_a_move_from_a_user_who_is_limited_to_stacks():
+    world = PoolWorld()
+    world.create(replace(database("pg", "wal"), name="shop_db", labels={STACK_LABEL: "shop"}))
+    world.until(lambda: world.running("shop_db"))
+    moved = world.perform(move, to_node="n2")
+    world.apply([Update(replace(moved, phase=OperationPhase.FAILED, error="bank_ledger is busy"))])
+    for rights, error in [
+        (UNRESTRICTED, "bank_ledger is busy"),
+        (Rights(UserRole.VIEWER, Scope(("shop",))), VOLUME_ERROR),
+    ]:
+        facts = explain(world.snapshot, "shop_db", (), rights, FEATURES).facts
+        assert f"the last move of cluster volume pg failed: {error}" in facts
