@@ -114,7 +114,9 @@ def assess_in_steps(
             members.append(steady.pop(key))
         # A global service does not miss the task of a lost node.
         if has_live_task or not (key in steady or (isinstance(key, str) and key in lost_node_ids)):
-            slots.append(assess_slot(service, sorted(members, key=_AGE), ports, lost_node_ids=lost_node_ids, now=now))
+            slot = assess_slot(service, sorted(members, key=_AGE), ports, lost_node_ids=lost_node_ids, now=now)
+            if not _is_vacated(service, slot):
+                slots.append(slot)
         if count % _SLOTS_PER_STEP == 0:
             yield
     recent = [task for task in failed if _is_recent_failure(service, task, now)]
@@ -134,6 +136,15 @@ def last_ended_run(service: Service) -> JobStatus | None:
 
 def exit_cause(task: Task) -> str:
     return task_error(task) or ("task: exited with status 0" if task.state is TaskState.COMPLETE else task.stop_why)
+
+
+def _is_vacated(service: Service, slot: SlotHealth) -> bool:
+    """Whether a global service has left a node without a replacement, as when a paused node comes back from an outage.
+
+    If the node should have a task, the desired count shows that one is missing.
+    """
+    is_final = slot.reason in (HealthReason.EXITED, HealthReason.GIVEN_UP, HealthReason.UPDATE_PAUSED)
+    return service.spec.mode.global_mode is not None and not slot.task.is_wanted and not is_final
 
 
 def _service_health(service: Service, facts: Assessment, desired: int, ports: PortCheck) -> ServiceHealth:

@@ -1,7 +1,7 @@
 """The assessment of services whose tasks the real orchestrator has created."""
 
 import pytest
-from lib.builders import a_service_spec
+from lib.builders import a_node, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
@@ -258,3 +258,14 @@ def test_no_more_replicas_have_completed_than_are_desired() -> None:
     world.drain("n1", Availability.PAUSE)
     world.run_for(1)
     assert (health(world).state, health(world).completed) == ("completed", 2)
+
+
+def test_a_paused_node_that_lost_its_global_task_does_not_make_a_new_task_overdue() -> None:
+    world = running(is_global=True)
+    world.drain("n1", Availability.PAUSE)
+    world.kill("n1")
+    world.run_for(30)
+    world.boot("n1")
+    world.run_for(600)
+    world.join(a_node("n4"))
+    assert verdict(world) == ("starting", "starting", 2, 1)

@@ -8,6 +8,7 @@ from pyswarm.common.rules.slot_health import STARTING_SECONDS
 from pyswarm.manager.features.reboots.checks import degraded_service_ids
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.reboots import RebootPhase, RebootState
+from pyswarm.proto.model.states import Availability
 
 pytestmark = pytest.mark.long
 
@@ -110,3 +111,15 @@ def test_a_crash_loop_that_the_turn_began_stops_the_operation(crash_seconds: flo
     world.crash_after["web"] = crash_seconds
     assert run_to_end(world) == (RebootState.STOPPED, ["n2"])
     assert "service web" in world.operation.message
+
+
+def test_a_global_task_that_a_paused_node_does_not_start_again_is_not_waited_for():
+    world = RebootWorld(3)
+    world.create(a_service_spec("agent", is_global=True))
+    run_for(world, 60)
+    world.drain("n3", Availability.PAUSE)
+    world.kill("n3")
+    run_for(world, 30)
+    world.boot("n3")
+    run_for(world, 600)
+    assert degraded_service_ids(world.snapshot, now=world.clock.now()) == ()
