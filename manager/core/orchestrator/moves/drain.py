@@ -156,9 +156,10 @@ def _within_budget(
     missing: dict[SlotKey, Task] = {slot.task.slot: slot.task for slot in assessment.slots if not slot.is_filled}
     moving = {key for key, slot in slots.items() if _is_moving(snapshot, slot, now)}
     free_budget = disruption_budget(service, len(slots)) - len(moving.union(missing))
-    # Moving a slot that is missing anyway disrupts nothing more.
-    started = [item for item in waiting if item[0].key in missing]
-    started += [item for item in waiting if item[0].key not in missing][: max(0, free_budget)]
+    # Moving a slot that takes no requests disrupts nothing more. One that is recovering from a crash loop does.
+    idle = {slot.task.slot for slot in assessment.slots if not (slot.is_filled or slot.is_serving)}
+    started = [item for item in waiting if item[0].key in idle]
+    started += [item for item in waiting if item[0].key not in idle][: max(0, free_budget)]
     return started, [stable_at(task) for task in missing.values() if task.state is TaskState.RUNNING]
 
 

@@ -70,6 +70,21 @@ def test_no_more_slots_are_moved_at_once_than_the_budget_allows():
     assert min(snapshot) == 7
 
 
+def test_replicas_that_have_just_recovered_from_a_crash_loop_are_not_all_stopped_at_once():
+    world = settled(a_service_spec(replicas=3, move=STOP_FIRST), nodes=1)
+    for _ in range(2):
+        for task in world.running("web"):
+            world.fail(task)
+        world.run_for(20)
+    assert len(world.running("web")) == 3
+    world.join(a_node("n2"))
+    counts: list[int] = []
+    world.after_round.append(lowest("web", counts))
+    world.drain("n1", timeout_seconds=300)
+    world.run_for(200)
+    assert (where(world), min(counts)) == ({"n2": 3}, 2)
+
+
 @pytest.mark.parametrize("is_stopping", [False, True])
 def test_a_slot_is_not_moved_again_while_what_it_was_moved_from_still_runs(is_stopping: bool):
     """Both ends of its move drained, it ran three containers: the old one, the one that was to stay, and a new one."""
