@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import CLUSTER, ROUTE_ERROR_RATIO_MAX, ROUTE_ERRORS_MIN, Subject, new_alert
+from pyswarm.common.rules.slot_health import STARTING_SECONDS
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS, format_address
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -91,8 +92,11 @@ def _outage_alerts(
     for route, service in routes:
         if service.id in down_ids or route not in healths or not (outage := healths[route].outage):
             continue
-        down_ids.add(service.id)
         assessment = healths[route].assessment
+        if assessment.health.state == HealthState.STARTING and 0 <= now - service.created_at < STARTING_SECONDS:
+            yield Unknown("PyswarmRouteDown", service.id)  # a first deploy pulls images and waits for its steps
+            continue
+        down_ids.add(service.id)
         is_looping = assessment.health.state == HealthState.CRASH_LOOP
         if is_looping and assessment.health.serving and not healths[route].port_problem:
             yield Unknown("PyswarmRouteDown", service.id)  # the task that runs may be the one that stays
@@ -100,7 +104,7 @@ def _outage_alerts(
         fields = {"protocol": route.protocol, "host": route.host or ANY_HOST, "path": route.path}
         since = assessment.health.since if is_looping else 0.0
         alert = service_alert("PyswarmRouteDown", service, cause=outage, since=since, **fields)
-        yield replace(alert, caused_by=absent_node_key(snapshot, assessment))
+        yield replace(alert, caused_by=absent_node_key(snapshot, service, assessment))
     return down_ids
 
 

@@ -17,6 +17,7 @@ from pyswarm.common.alerts.catalogue import (
     Subject,
     new_alert,
 )
+from pyswarm.common.rules.constraints import satisfies
 from pyswarm.common.rules.health import Assessment, last_ended_run
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.manager.core.health.assessor import Assessor
@@ -33,7 +34,7 @@ from pyswarm.manager.features.alerts.predicates.findings import (
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert, alert_key
-from pyswarm.proto.model.health import FAILURES_MAX
+from pyswarm.proto.model.health import FAILURES_MAX, HealthReason
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.routes import PROXY_NAME
@@ -79,10 +80,13 @@ def service_alerts(
         yield None
 
 
-def absent_node_key(snapshot: Snapshot, assessment: Assessment) -> str:
+def absent_node_key(snapshot: Snapshot, service: Service, assessment: Assessment) -> str:
     """Return the `caused_by` of a lost or rebooting node that had the last task of a missing replica, or ""."""
     node_ids = {slot.node_id for slot in assessment.slots if slot.node_id and not slot.is_filled}
-    rebooting_ids = rebooting_node_ids(snapshot) if node_ids else ()
+    rebooting_ids = rebooting_node_ids(snapshot)
+    if assessment.health.reason == HealthReason.NO_MATCHING_NODE:  # a drain removes a global service's tasks
+        constraints = service.spec.task_template.placement.constraints
+        node_ids = {id for id in rebooting_ids if (node := snapshot.node(id)) and satisfies(node, constraints)}
     absent_ids = [id for id in node_ids if id in rebooting_ids or ((node := snapshot.node(id)) and is_lost(node))]
     return node_down_key(min(absent_ids)) if absent_ids else ""
 
@@ -127,7 +131,7 @@ def _replica_alerts(
         cause = health.cause or health.message
         alert = service_alert("PyswarmReplicasMissing", service, cause=cause, value=str(health.missing))
         is_proxy_down = service.spec.name == PROXY_NAME and not snapshot.running_of_service(service.id)
-        node_key = absent_node_key(snapshot, assessment)
+        node_key = absent_node_key(snapshot, service, assessment)
         yield replace(alert, caused_by=node_key or (PROXY_DOWN_KEY if is_proxy_down else caused_by))
     elif health.missing or assessment.is_restarting:
         yield Unknown("PyswarmReplicasMissing", service.id)

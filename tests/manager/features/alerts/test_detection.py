@@ -171,6 +171,31 @@ async def test_a_route_without_a_task_is_one_critical_incident_within_90_s(world
     assert incident.summary == f"http://shop.example is down. Cause: {cause}"
 
 
+async def test_a_first_deploy_gets_5_minutes_to_start_before_its_route_is_down(world: AlertWorld):
+    route_to_web(world)
+    world.change("web", created_at=START)
+    world.put(a_task("t0", node="w1", state=TaskState.PREPARING, since=START, created_at=START))
+    assert await world.run(285) == set()
+    assert "RouteDown" in await world.run(90)
+
+
+async def test_a_first_deploy_that_cannot_start_is_down_as_soon_as_any_other_service(world: AlertWorld):
+    route_to_web(world)
+    world.change("web", created_at=START)
+    world.put(a_task("t0", state=TaskState.PENDING, since=START, created_at=START))
+    assert await world.run(105) == {"RouteDown"}
+
+
+@pytest.mark.parametrize(("node_id", "rules"), [("w1", set()), ("removed", {"RouteDown"})])
+async def test_a_planned_reboot_explains_a_global_service_of_only_that_node(world: AlertWorld, node_id: str, rules):
+    route_to_web(world, is_global=True, constraints=(f"node.id=={node_id}",))
+    operation = RebootOperation(state=RebootState.RUNNING, step=RebootStep("w1", phase=RebootPhase.REBOOTING))
+    world.put(Reboots(REBOOTS_ID, operation=operation))
+    world.remove("t0")
+    world.set_node_state("w1", NodeState.DOWN)
+    assert await world.run(180) == rules
+
+
 async def test_a_route_stays_down_while_its_only_task_is_in_a_crash_loop(world: AlertWorld):
     route_to_web(world)
     for _ in range(8):
