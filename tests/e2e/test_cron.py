@@ -32,7 +32,7 @@ def test_a_job_that_hangs_fails_at_its_time_limit_although_the_leader_changed(cl
     job = ("--name", "hangs", "--mode", "replicated-job", "--time-limit", "20s", "--stop-grace-period", "1s")
     cluster.pyswarm("service", "create", "-d", *job, "--entrypoint", "sleep", cluster.web_image("1"), "600")
     try:
-        cluster.until(lambda: bool(cluster.running("hangs")), "the job to run")
+        cluster.until(lambda: "Running" in cluster.pyswarm("service", "ps", "hangs"), "the job to run")
         leader = cluster.leader()
         cluster.pyswarm("node", "demote", leader)
         cluster.until(lambda: cluster.leader() != leader, "another leader")

@@ -1,11 +1,17 @@
 """Which histories of a container with a restart policy count as a restart loop."""
 
+from pathlib import Path
+
 import pytest
+from msgspec.structs import replace
 
 from pyswarm.proto.model.standalone import StandaloneRestartPolicy, StandaloneSpec
+from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.worker.standalone import lifecycle
+from pyswarm.worker.standalone.journal import ContainerRecord, Journal
 from pyswarm.worker.standalone.lifecycle import LifecycleState, ObservedState, Phase
 from pyswarm.worker.standalone.restart_loops import WINDOW_SECONDS, keeps_restarting, restart_times
+from pyswarm.worker.standalone.table import Table
 
 SPEC = StandaloneSpec(restart=StandaloneRestartPolicy("always"))
 
@@ -50,3 +56,14 @@ def test_a_new_worker_recognizes_the_loop_by_its_delay():
     state, _, now = after_runs(44, seconds=0.1, exit_code=1)
     waiting = lifecycle.after_exit(state, SPEC, ObservedState(started_at=now, finished_at=now, exit_code=1), now=now)
     assert keeps_restarting(waiting, (), now=now)
+
+
+def test_the_table_reports_a_loop_with_its_last_exit_status(tmp_path: Path):
+    table = Table(Journal(tmp_path))
+    entry = table.add(ContainerRecord("id", "host", replace(SPEC, name="db"), LifecycleState(Phase.UP)))
+    entry.is_created, entry.observed = True, ObservedState(exit_code=3)
+    assert table.restarting() == []
+    for _ in range(44):
+        table.set_state(entry, lifecycle.after_exit(entry.state, SPEC, entry.observed, now=0))
+    entry.observed = ObservedState()
+    assert table.restarting() == [RestartingContainer(name="db", restart_count=44, exit_code=3)]

@@ -16,7 +16,7 @@ from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOpera
 from pyswarm.proto.v1.metrics_pb2 import ManagerMetrics
 
 _RULE: Final = "PyswarmFeatureFailing"
-_READ_THE_LOG: Final = "Read /var/log/pyswarm/manager.log on that manager, and report a traceback as a bug."
+_READ_THE_LOG: Final = "Read /var/log/pyswarm/pyswarm-manager.log on that manager, and report a traceback as a bug."
 
 
 def failure_alerts(snapshot: Snapshot, failures: Iterable[Failure], *, node_id: str) -> Iterator[Alert]:

@@ -417,7 +417,7 @@ async def test_a_failure_fires_only_while_it_recurs(world: AlertWorld):
     assert alert.headline == "The feature routes keeps failing on manager m1."
     assert "KeyError" in alert.cause
     assert "s3cret" not in str(alert)
-    assert "manager.log" in alert.remedy
+    assert "pyswarm-manager.log" in alert.remedy
     await world.run(90)
     assert world.firing == set()
 

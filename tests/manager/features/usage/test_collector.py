@@ -247,6 +247,17 @@ async def test_a_scoped_user_sees_only_their_stacks(monkeypatch: pytest.MonkeyPa
 
 
 @on_a_virtual_clock
+async def test_restarting_containers_are_hidden_from_a_scoped_user(monkeypatch: pytest.MonkeyPatch):
+    containers = [pb.RestartingContainer(name="db", restart_count=44)]
+    async with running_cluster() as cluster:
+        cluster.samples["n1"] = pack_sample(MACHINE, mean_cpu_cores=0, rows={}, restarting_containers=containers)
+        await cluster.run(15)
+        assert list((await cluster.usage()).nodes[0].restarting_containers) == containers
+        monkeypatch.setattr(servicer, "caller_rights", lambda: Rights(UserRole.VIEWER, Scope(("shop",))))
+        assert not (await cluster.usage()).nodes[0].restarting_containers
+
+
+@on_a_virtual_clock
 async def test_summing_lets_other_work_run(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(time_slices, "SLICE_SECONDS", 0)
     async with running_cluster() as cluster, asyncio.TaskGroup() as group:
