@@ -12,4 +12,7 @@ Each layer imports only those below it. The contract is in `pyproject.toml`.
     contexts                                    connections to remote clusters
     view, transport                             tables and JSON (pure); local calls without an event loop
     the other modules                           settings, Click's classes, files and standard streams
+
+A command's module is imported from its group's table (`lazy_group.py`), and imports at the top what the command needs.
+An import inside a function loads a whole feature that most calls do not use, such as contexts or templates.
 """

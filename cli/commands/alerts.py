@@ -11,6 +11,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, echo_warnings, format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.alerts import ALERT_COLUMNS, alert_row, alerts_text, delivery_problem
+from pyswarm.common.alerts.catalogue import CLUSTER, new_alert
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import NoLeader
 from pyswarm.proto.v1.alerts_pb2 import AlertStatus
@@ -44,8 +45,6 @@ def _echo_alerts(statuses: Iterable[AlertStatus], *, format_: str, quiet: bool) 
 
 
 def _no_leader_alert() -> AlertStatus:
-    from pyswarm.common.alerts.catalogue import CLUSTER, new_alert
-
     alert = new_alert("PyswarmNoLeader", CLUSTER)
     fields = ("rule", "subject_kind", "subject_id", "subject_name", "severity", "summary", "command")
     return AlertStatus(state="firing", **{field: getattr(alert, field) for field in fields})

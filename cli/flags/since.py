@@ -1,6 +1,6 @@
 """Parse `--since` and `--until`: a timestamp, or a duration before now (pure)."""
 
-from pyswarm.common.docker_api.times import parse_time_or_age
+from pyswarm.common.docker_api.time_bounds import parse_time_or_age
 
 _EARLIEST = 1.0
 """The timestamp used for `--since 0`, because 0 itself means that there is no bound."""

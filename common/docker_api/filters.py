@@ -8,7 +8,6 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from pyswarm.common.docker_api.times import parse_time_or_age
 from pyswarm.common.values.patterns import SLOW_PATTERN_REMEDY, may_be_slow
 from pyswarm.proto.errors import InvalidArgument
 
@@ -56,12 +55,6 @@ class Filters(Struct, frozen=True):
         if None in booleans or len(booleans) > 1:
             raise InvalidArgument(f"Invalid filter '{key}={','.join(self.by_key[key])}'", remedy="Write true or false.")
         return booleans.pop() if booleans else None
-
-    def until(self, now: float, *, key: str = "until") -> float:
-        """Return the timestamp before which objects match, or infinity if the filter is not given."""
-        if len(self.values(key)) > 1:
-            raise InvalidArgument(f"more than one {key} filter specified", remedy="Give one.")
-        return parse_time_or_age(self.values(key)[0], now=now) if key in self else float("inf")
 
 
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}

@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.time_bounds import until_filter
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import InvalidReference, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -55,7 +56,7 @@ def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> l
     Raises InvalidArgument, or NotFound if the image in a `before` or `since` filter does not exist.
     """
     dangling = filters.flag("dangling")
-    before = min([filters.until(now), *(_created_at(name, images) for name in filters.values("before"))])
+    before = min([until_filter(filters, now), *(_created_at(name, images) for name in filters.values("before"))])
     since = max((_created_at(name, images) for name in filters.values("since")), default=float("-inf"))
     matching = [
         _with_matching_names(image, filters.values("reference"))

@@ -10,6 +10,7 @@ from pyswarm.common.docker_api.container_list import Images, labels_of
 from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.image_list import is_dangling
+from pyswarm.common.docker_api.time_bounds import until_filter
 from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER, image_retention_reason
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.common.values.container_name import task_id_of
@@ -40,7 +41,7 @@ def select_containers(
     Label filters also match the labels of a container's image.
     Init containers and sidecars stay until their main container has exited: the agent reads its progress from them.
     """
-    until, containers = filters.until(now), list(containers)
+    until, containers = until_filter(filters, now), list(containers)
     unfinished = {view.container.id for view in containers if view.state != "exited" and not view.is_standalone}
     return [
         view
@@ -59,7 +60,7 @@ def select_images(
 
     `kept` lists the node's retained images. Those stored for the cluster are spared, as they may exist in no registry.
     """
-    include_named, until = filters.flag("dangling") is False, filters.until(now)
+    include_named, until = filters.flag("dangling") is False, until_filter(filters, now)
     return [
         image
         for image in images
@@ -79,7 +80,7 @@ def select_volumes(
     `service_data` maps a volume to the service whose data it holds: no container uses it while the service waits or
     is scaled to zero. The service is "" for a volume that was moved or restored, and that no task has used since.
     """
-    include_named, until = filters.flag("all"), filters.until(now)
+    include_named, until = filters.flag("all"), until_filter(filters, now)
     selection = VolumeSelection([], {})
     for volume in volumes:
         matches = (include_named or volume.anonymous) and volume.created_at < until and filters.labels(volume.labels)
@@ -101,7 +102,7 @@ def select_volumes(
 def select_networks(
     networks: Iterable[Network], filters: Filters, *, used_ids: Collection[str], now: float
 ) -> list[Network]:
-    until = filters.until(now)
+    until = until_filter(filters, now)
     return [
         network
         for network in networks
@@ -119,7 +120,7 @@ def build_cache_request(
     """Build the request. The cache has no labels, so as in dockerd, label filters from `system prune` are ignored."""
     if "until" in filters and "unused-for" in filters:
         raise InvalidArgument('conflicting filters: "until" and "unused-for"', remedy="Give only until.")
-    until = filters.until(now, key="unused-for" if "unused-for" in filters else "until")
+    until = until_filter(filters, now, key="unused-for" if "unused-for" in filters else "until")
     return build_pb2.PruneBuildCacheRequest(
         all=everything,
         unused_seconds=max(0.0, now - until),

@@ -4,7 +4,6 @@ import re
 from datetime import UTC, datetime
 from typing import Final
 
-from pyswarm.common.values.units import parse_duration
 from pyswarm.proto.errors import InvalidArgument
 
 NEVER: Final = "0001-01-01T00:00:00Z"
@@ -40,20 +39,6 @@ def parse_timestamp(text: str, *, what: str) -> float:
     except (ValueError, OverflowError) as error:
         raise InvalidArgument(
             f"invalid value for {what}: {text!r}", remedy="Write seconds since the epoch, as 1700000000.5."
-        ) from error
-
-
-def parse_time_or_age(text: str, *, now: float) -> float:
-    """Parse a timestamp, a date, or an age such as `24h`. A date without a zone is local, as in Docker."""
-    try:
-        return float(text) if text.replace(".", "", 1).isdigit() and text.isascii() else now - parse_duration(text)
-    except InvalidArgument:
-        pass  # not an age, so perhaps a date
-    try:
-        return datetime.fromisoformat(text).timestamp()
-    except (ValueError, OverflowError) as error:
-        raise InvalidArgument(
-            f'"{text}" is neither a timestamp nor a duration', remedy="Write 2026-01-02T13:23:37Z or 42m."
         ) from error
 
 

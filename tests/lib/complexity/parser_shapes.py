@@ -30,7 +30,8 @@ from pyswarm.common import audit_record, printable, problems, procfs
 from pyswarm.common.backup import backup_file
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
-from pyswarm.common.docker_api.times import parse_time_or_age, parse_timestamp
+from pyswarm.common.docker_api.time_bounds import parse_time_or_age
+from pyswarm.common.docker_api.times import parse_timestamp
 from pyswarm.common.node_config import parse as node_settings
 from pyswarm.common.pki import external_ca, invitation, join_token, pem_files, unlock_key
 from pyswarm.common.restic import output as restic_output
