@@ -25,7 +25,6 @@ from pyswarm.common.retry import run_periodically
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.expired import bootstrap_address
 from pyswarm.common.rpc.forward import LeaderForwarder
-from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.common.rpc.server import (
     AuthInterceptor,
     ListenerKind,
@@ -77,6 +76,7 @@ from pyswarm.manager.member.recover import undo_interrupted_replace
 from pyswarm.manager.member.root_trust import ManagerTrust
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
+from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.manager.sealing.keys import Kek, KeyFile, create_key_file, has_key_file, open_key_file
 from pyswarm.manager.servicers import services_by_listener
 from pyswarm.manager.store.changes import Create

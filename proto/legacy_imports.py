@@ -130,7 +130,7 @@ RENAMED: dict[str, dict[str, str]] = {
 
 MOVED_NAMES: dict[str, dict[str, str]] = {
     "pyswarm.cli.client.runtime_summary": {"runtime_version": "pyswarm.cli.client.runtime"},
-    "pyswarm.common.rpc.tls": {"raft_ssl_contexts": "pyswarm.common.rpc.raft_tls"},
+    "pyswarm.common.rpc.tls": {"raft_ssl_contexts": "pyswarm.manager.raft.tls"},
     "pyswarm.proto.model.objects": {
         "Object": "pyswarm.proto.model.object_union",
         **dict.fromkeys(("HostCertificate", "Proxy"), "pyswarm.proto.model.routes"),

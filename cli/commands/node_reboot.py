@@ -13,10 +13,10 @@ from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.commands.volumes.operations import confirm
 from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.progress.reboots import check_outcome, follow_reboot
+from pyswarm.cli.reboot_window import parse_window
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.reboots import preview_lines, status_lines, window_line
 from pyswarm.common.printable import escape_line
-from pyswarm.common.values.reboot_window import parse_window
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.v1 import reboots_pb2 as pb
 

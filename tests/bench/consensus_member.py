@@ -26,7 +26,6 @@ from pyswarm.common import log as logging
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.client import open_channel
-from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
 from pyswarm.common.rpc.tls import channel_credentials, server_credentials
 from pyswarm.manager.api.audit.auditor import Auditor
@@ -39,6 +38,7 @@ from pyswarm.manager.raft.disk.throttle import Throttle
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings
+from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.manager.sealing.keys import open_sealer
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store

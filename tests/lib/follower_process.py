@@ -14,10 +14,10 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.raft.raft_lab import Ledger
 
-from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings
+from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.manager.sealing.keys import open_sealer
 
 SETTINGS = RaftSettings(heartbeat_seconds=0.5, election_seconds=(1.6, 2.4), quorum_lost_seconds=5.0)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from pyswarm.common.values.reboot_window import format_window
+from pyswarm.cli.reboot_window import format_window
 from pyswarm.proto.v1.reboots_pb2 import RebootWindow
 
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from pyswarm.common.values.reboot_window import format_window
+from pyswarm.cli.reboot_window import format_window
 from pyswarm.proto.v1 import reboots_pb2 as pb
 
 _PHASES: Final[Mapping[int, str]] = {

@@ -7,10 +7,10 @@ from click.testing import CliRunner
 
 from pyswarm.cli.commands.node_reboot import reboot
 from pyswarm.cli.progress.reboots import check_outcome
+from pyswarm.cli.reboot_window import format_window, parse_window
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.nodes import NODE_COLUMNS, node_columns, node_pretty, node_row, node_warnings
 from pyswarm.cli.view.cluster.reboots import preview_lines, status_lines, step_line
-from pyswarm.common.values.reboot_window import format_window, parse_window
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import Node, NodeDescription, NodeStatus
 from pyswarm.proto.model.states import NodeState

@@ -20,8 +20,8 @@ from lib.pki.cluster_ca import ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, renew, serving
 
 from pyswarm.common.pki.certificate_files import recover, replace_certificates
-from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.common.rpc.tls import read_certificates
+from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.proto.errors import FailedPrecondition, Unreachable
 from pyswarm.proto.model.states import Role
 

@@ -15,7 +15,7 @@ from lib.complexity import dockerfile_shapes, kubernetes_shapes
 from lib.complexity.growth import growth
 from lib.source import product_files, tree_of
 
-from pyswarm.cli import compose
+from pyswarm.cli import compose, reboot_window
 from pyswarm.cli.commands.shared import parse_filters
 from pyswarm.cli.compose import trees
 from pyswarm.cli.compose.document import FilePosition
@@ -62,7 +62,6 @@ from pyswarm.common.values import (
     logins,
     object_name,
     ports,
-    reboot_window,
     route_options,
     routes,
     signals,
@@ -233,7 +232,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         ["10.0.0.0/8"], ranges=(), gateways=[text], auxiliary={}
     ),
     "cli/flags/cluster_volumes.py:parse_cluster_options": lambda text: parse_cluster_options(text.split("\n"), {}),
-    "common/values/reboot_window.py:parse_window": lambda text: reboot_window.parse_window(text, time_zone="UTC"),
+    "cli/reboot_window.py:parse_window": lambda text: reboot_window.parse_window(text, time_zone="UTC"),
     "cli/flags/since.py:parse_since": lambda text: since.parse_since(text, now=0.0),
     "cli/flags/values.py:parse_labels": lambda text: values.parse_labels(text.split("\n")),
     "cli/flags/values.py:parse_env": lambda text: values.parse_env(text.split("\n"), {}),

@@ -11,10 +11,10 @@ from lib.ports import free_port
 from lib.raft.faulty_disk import FaultyDisk
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings
+from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.manager.sealing.keys import open_sealer
 
 SETTINGS = RaftSettings()

@@ -7,9 +7,9 @@ import pytest
 from lib.raft.raft_lab import raft_lab
 from lib.timeouts import TIMEOUT_SECONDS, eventually
 
-from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import Removed, encode_frame
+from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.proto.errors import NodeRemoved
 
 

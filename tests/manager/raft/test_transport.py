@@ -18,7 +18,6 @@ from lib.raft.raft_lab import LabMember, RaftLab, raft_lab
 from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.backoff import Backoff
-from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft import transport
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
@@ -33,6 +32,7 @@ from pyswarm.manager.raft.records.codec import (
     decode,
     encode_frame,
 )
+from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.manager.raft.transport import PROTOCOL
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, Unavailable
 from pyswarm.proto.model.states import Role

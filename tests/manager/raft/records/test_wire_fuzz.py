@@ -12,7 +12,6 @@ from lib.examples import examples
 from lib.raft.raft_lab import RaftLab, raft_lab
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.common.rpc.raft_tls import raft_ssl_contexts
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     BUFFER_BYTES,
@@ -28,6 +27,7 @@ from pyswarm.manager.raft.records.codec import (
     encode_frame,
 )
 from pyswarm.manager.raft.records.commands import MemberChange, change_in, check, encode_change
+from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.manager.raft.transport import PROTOCOL
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, Unavailable
 
