@@ -6,13 +6,14 @@ Clients of those releases match the same texts, so the daemons must keep sending
 import re
 from typing import Final
 
-from pyswarm.proto.errors import NodeRemoved, NotFound, Reason, SwarmError
+from pyswarm.proto.errors import NodeRemoved, NotFound, PermissionDenied, Reason, SwarmError
 
 _TEXTS: Final = (
     ("failed-precondition", "This node is already part of a cluster", Reason.ALREADY_IN_CLUSTER),
     ("failed-precondition", " is in use by the following services: ", Reason.IN_USE_BY_SERVICES),
     ("failed-precondition", "cannot start a paused container", Reason.CONTAINER_PAUSED),
-    ("failed-precondition", r'" not found in \$PATH|no such file in the image', Reason.COMMAND_NOT_FOUND),
+    ("failed-precondition", '" not found in $PATH', Reason.COMMAND_NOT_FOUND),
+    ("failed-precondition", "no such file in the image", Reason.COMMAND_NOT_FOUND),
     ("not-found", "no such image", Reason.IMAGE_NOT_FOUND),
     ("not-found", "No such image", Reason.IMAGE_NOT_FOUND),
     ("not-found", " is not made for ", Reason.NO_MATCHING_PLATFORM),
@@ -20,16 +21,18 @@ _TEXTS: Final = (
     ("already-exists", "a network called", Reason.NAME_TAKEN),
     ("invalid-argument", "asks for something that this version does not know", Reason.UNKNOWN_FIELD),
     ("permission-denied", "it is open to nobody", Reason.UNKNOWN_METHOD),
-    ("permission-denied", r"(?m)^(service|secret|config|network) \S+: [\w.-]+: ", Reason.FIELDS_REFUSED),
 )
-"""An error's code, a pattern to search its message for, and the reason."""
 
 
 def legacy_reason(error: SwarmError) -> str:
     """Return the reason that this error has in newer releases, or ""."""
     if error.remedy == NodeRemoved.remedy:
         return Reason.NODE_REMOVED
-    return next((reason for code, text, reason in _TEXTS if error.code == code and re.search(text, error.message)), "")
+    if isinstance(error, PermissionDenied) and re.search(
+        r"(?m)^(service|secret|config|network) \S+: [\w.-]+: ", error.message
+    ):
+        return Reason.FIELDS_REFUSED
+    return next((reason for code, text, reason in _TEXTS if error.code == code and text in error.message), "")
 
 
 def legacy_subject(error: SwarmError) -> str:
