@@ -46,7 +46,7 @@ class Restarts(Struct, frozen=True, gc=False):
 class SlotHealth(Struct, frozen=True, gc=False):
     """`task` is the newest of the slot's `live` tasks or, without one, its last task.
 
-    A STARTING slot can be expected to serve without help, and a DOWN one cannot. A DEGRADED one serves only some of its
+    A STARTING slot should serve soon by itself, and a DOWN one will not. A DEGRADED one serves only some of its
     ports. `is_serving` means that a task of the slot takes requests now, and `is_filled` that the slot is not missing:
     it has completed, or has a ready task that is not part of a crash loop. Both may be due to a task older than `task`.
     `node_id` is the last node to which a task of the slot was assigned.
@@ -166,7 +166,8 @@ def _waiting_state(
     if waited_seconds >= STARTING_SECONDS:
         return HealthState.DOWN, HealthReason.START_OVERDUE, since
     if restarts.exits or restarts.crashes:
-        return HealthState.STARTING, HealthReason.RESTARTING, since
+        is_soon = task.start_after - now < STARTING_SECONDS  # a restart delay may last for a day
+        return HealthState.STARTING if is_soon else HealthState.DOWN, HealthReason.RESTARTING, since
     if previous.node_id and previous.node_id in lost_node_ids and not previous.state.is_terminal:
         return HealthState.STARTING, HealthReason.NODE_LOST, since
     return HealthState.STARTING, HealthReason.STARTING, since

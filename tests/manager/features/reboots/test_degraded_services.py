@@ -8,6 +8,7 @@ from pyswarm.common.rules.slot_health import STARTING_SECONDS
 from pyswarm.manager.features.reboots.checks import degraded_service_ids
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.reboots import RebootPhase, RebootState
+from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import Availability
 
 pytestmark = pytest.mark.long
@@ -123,3 +124,12 @@ def test_a_global_task_that_a_paused_node_does_not_start_again_is_not_waited_for
     world.boot("n3")
     run_for(world, 600)
     assert degraded_service_ids(world.snapshot, now=world.clock.now()) == ()
+
+
+def test_a_failed_task_with_a_restart_delay_of_a_day_is_not_waited_for():
+    world = RebootWorld(3)
+    service = world.create(a_service_spec("nightly", restart=RestartPolicy(delay_seconds=86400)))
+    world.run_for(100)
+    world.fail(world.running("nightly")[0])
+    world.run_for(600)
+    assert degraded_service_ids(world.snapshot, now=world.clock.now()) == (service.id,)
