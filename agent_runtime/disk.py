@@ -10,6 +10,7 @@ from pyswarm.agent_runtime.bundle.etc_files import LINKS, NAMES
 from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.trees import tree_bytes
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.volume import CONTAINER_VOLUMES
@@ -71,12 +72,10 @@ def _generated_etc_bytes(upper: str) -> int:
     total = 0
     with suppress(FileNotFoundError, NotADirectoryError):
         etc = os.open(f"{upper}/etc", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-        try:
+        with closing_descriptor(etc):
             for name in (*NAMES, *LINKS):
                 with suppress(FileNotFoundError):
                     total += os.stat(name, dir_fd=etc, follow_symlinks=False).st_size
-        finally:
-            os.close(etc)
     return total
 
 

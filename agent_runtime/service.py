@@ -276,12 +276,10 @@ class RuntimeService(rpc.RuntimeServicer):
         records = [e.record for e in self._inventory if e.record.config.labels.get("pyswarm.task") == request.task_id]
         return await asyncio.to_thread(written_files, records, self._host)
 
-    async def ExecContainer(
+    def ExecContainer(
         self, request_iterator: AsyncIterator[pb.ExecInput], context: Any
     ) -> AsyncIterator[pb.ExecOutput]:
-        async with aclosing(self._process_calls.execute(aiter(request_iterator))) as outputs:
-            async for output in outputs:
-                yield output
+        return self._process_calls.execute(aiter(request_iterator))
 
     async def WatchEvents(self, request: pb.WatchEventsRequest, context: Any) -> AsyncIterator[pb.ContainerEvent]:
         async for event in self._inventory.events.listen(request.since, request.until, all_kinds=request.all_kinds):
@@ -294,12 +292,10 @@ class RuntimeService(rpc.RuntimeServicer):
         self._inventory.events.emit_for(kind, request.action, actor, dict(request.attributes))
         return pb.TellEventResponse()
 
-    async def AttachContainer(
+    def AttachContainer(
         self, request_iterator: AsyncIterator[pb.ExecInput], context: Any
     ) -> AsyncIterator[pb.ExecOutput]:
-        async with aclosing(self._process_calls.attach(aiter(request_iterator))) as outputs:
-            async for output in outputs:
-                yield output
+        return self._process_calls.attach(aiter(request_iterator))
 
     def close(self) -> None:
         """Detach from running exec processes; they keep running."""

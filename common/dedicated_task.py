@@ -1,7 +1,10 @@
 """Run coroutines in dedicated tasks, so that catching a task group's errors cannot lose a cancellation."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+from pyswarm.common.exception_groups import first_error
 
 
 async def run_in_dedicated_task(function: Callable[[], Awaitable[None]], *, name: str) -> None:
@@ -40,3 +43,13 @@ async def run_together(*jobs: Callable[[], Awaitable[None]]) -> None:
         tasks = [group.create_task(work(job)) for job in jobs]
     if failures:
         raise failures[0]
+
+
+@asynccontextmanager
+async def unwrapping_task_group() -> AsyncIterator[asyncio.TaskGroup]:
+    """A task group that raises its first error itself, not an exception group, so that callers can catch it by type."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield group
+    except BaseExceptionGroup as failures:
+        raise first_error(failures) from None

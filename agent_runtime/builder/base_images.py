@@ -1,6 +1,5 @@
 """Base images of a build: resolved locally or pulled, and protected from garbage collection until the build ends."""
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -10,8 +9,8 @@ from pyswarm.agent_runtime.image.catalogue import LocalImage
 from pyswarm.agent_runtime.image.manifest import Descriptor, this_architecture
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.image.writer import Hold
+from pyswarm.common.dedicated_task import unwrapping_task_group
 from pyswarm.common.dockerfile.location import SourceLocation
-from pyswarm.common.exception_groups import first_error
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2, runtime_pb2
@@ -42,12 +41,9 @@ class BaseImages:
         self.blobs: dict[str, Descriptor] = {}
 
     async def get(self, bases: Mapping[BaseImageRef, SourceLocation]) -> None:
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for base, location in bases.items():
-                    tasks.create_task(self._get(base, location))
-        except BaseExceptionGroup as failures:
-            raise first_error(failures) from None
+        async with unwrapping_task_group() as tasks:
+            for base, location in bases.items():
+                tasks.create_task(self._get(base, location))
 
     async def _get(self, base: BaseImageRef, location: SourceLocation) -> None:
         async with self._session.step(f"[internal] load metadata for {base.reference}") as step:

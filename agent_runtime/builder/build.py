@@ -31,8 +31,8 @@ from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.image.writer import Hold, image_name
 from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.common.dedicated_task import unwrapping_task_group
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
-from pyswarm.common.exception_groups import first_error
 from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -146,14 +146,11 @@ class _Stages:
     async def run(self, hold: Hold, step_locks: KeyedLocks) -> ImageState:
         """Return the result of the target stage. The first step that fails cancels all others."""
         executor = StepExecutor(self._build, hold, step_locks)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for number, stage in self._stages.items():
-                    task = tasks.create_task(self._stage(number, stage, executor))
-                    if self._build.request.one_at_a_time:
-                        await task
-        except BaseExceptionGroup as failures:
-            raise first_error(failures) from None
+        async with unwrapping_task_group() as tasks:
+            for number, stage in self._stages.items():
+                task = tasks.create_task(self._stage(number, stage, executor))
+                if self._build.request.one_at_a_time:
+                    await task
         return self._results[[*self._stages][-1]]
 
     async def _result(self, number: int) -> ImageState:

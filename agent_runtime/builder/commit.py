@@ -35,7 +35,7 @@ from pyswarm.agent_runtime.image.manifest import read_json, this_architecture
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.image.writer import image_name
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.clock import Clock
 from pyswarm.common.dockerfile.flags import Platform, parse_platform

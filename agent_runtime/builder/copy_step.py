@@ -16,8 +16,8 @@ from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.proto.errors import InvalidArgument
 
 

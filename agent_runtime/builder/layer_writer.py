@@ -18,7 +18,7 @@ from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer, diff_id
 from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.agent_runtime.image.writer import Hold, ImageWriter
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.common.exception_groups import first_error
+from pyswarm.common.dedicated_task import unwrapping_task_group
 
 _EARLY_SYNC_BYTES = 2 << 20
 
@@ -89,15 +89,12 @@ async def _pack(staged: StagedLayer, chunks: Callable[[int], Iterator[TarChunk]]
             total += chunk.size
             yield chunk
 
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            packing = tasks.create_task(run_to_completion(partial(staged.pack, counted_chunks), takes_long=True))
-            packing.add_done_callback(lambda _: is_large_or_packed.set())
-            await is_large_or_packed.wait()
-            if not packing.done():
-                await run_to_completion(staged.sync, takes_long=True)
-    except BaseExceptionGroup as failures:
-        raise first_error(failures) from None
+    async with unwrapping_task_group() as tasks:
+        packing = tasks.create_task(run_to_completion(partial(staged.pack, counted_chunks), takes_long=True))
+        packing.add_done_callback(lambda _: is_large_or_packed.set())
+        await is_large_or_packed.wait()
+        if not packing.done():
+            await run_to_completion(staged.sync, takes_long=True)
     return packing.result()
 
 

@@ -65,12 +65,8 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
         if "_handlers" in vars(self):
             await self._handlers.close()
 
-    async def BuildImage(
-        self, request_iterator: AsyncIterator[pb.BuildInput], context: Any
-    ) -> AsyncIterator[pb.BuildOutput]:
-        async with aclosing(self._handlers.build(aiter(request_iterator))) as outputs:
-            async for output in outputs:
-                yield output
+    def BuildImage(self, request_iterator: AsyncIterator[pb.BuildInput], context: Any) -> AsyncIterator[pb.BuildOutput]:
+        return self._handlers.build(aiter(request_iterator))
 
     async def ListBuildCache(self, request: pb.ListBuildCacheRequest, context: Any) -> pb.BuildCache:
         return await self._handlers.cache.list_records() if self._directory.exists() else pb.BuildCache()

@@ -10,9 +10,8 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY
 from pyswarm.agent_runtime.builder.session import BuildSession, ClientRequest
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
-from pyswarm.common.dedicated_task import run_in_dedicated_task
-from pyswarm.common.exception_groups import first_error
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.common.dedicated_task import run_in_dedicated_task, unwrapping_task_group
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 
@@ -33,18 +32,15 @@ async def forwarded_agent(
         path.chmod(mode)
         listener.listen()
         listener.setblocking(False)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                # When all workers are busy, new connections wait in the listen backlog.
-                workers = [
-                    tasks.create_task(_serve(listener, session, agent, accept_lock))
-                    for accept_lock in [asyncio.Lock()] * _MAX_CONNECTIONS
-                ]
-                yield
-                for task in workers:
-                    task.cancel()
-        except BaseExceptionGroup as failures:
-            raise first_error(failures) from None
+        async with unwrapping_task_group() as tasks:
+            # When all workers are busy, new connections wait in the listen backlog.
+            workers = [
+                tasks.create_task(_serve(listener, session, agent, accept_lock))
+                for accept_lock in [asyncio.Lock()] * _MAX_CONNECTIONS
+            ]
+            yield
+            for task in workers:
+                task.cancel()
 
 
 async def _serve(listener: socket.socket, session: BuildSession, agent: str, accept_lock: asyncio.Lock) -> None:

@@ -28,6 +28,7 @@ from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import rootfs_files
 from pyswarm.agent_runtime.kernel.calls import close_all
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
@@ -163,8 +164,7 @@ def _open(root: int, path: str, *, follow: bool) -> int:
 
 
 def _stat(root: int, request: pb.FileRequest) -> pb.FileStat:
-    item = _open(root, request.path, follow=request.follow)
-    try:
+    with closing_descriptor(_open(root, request.path, follow=request.follow)) as item:
         status = os.fstat(item)
         link = os.readlink("", dir_fd=item) if stat.S_ISLNK(status.st_mode) else ""
         return pb.FileStat(
@@ -175,8 +175,6 @@ def _stat(root: int, request: pb.FileRequest) -> pb.FileStat:
             name=posixpath.basename(request.path.rstrip("/")) or "/",
             link_target=_as_text(rootfs_files.follow_links(root, request.path)) if link else "",
         )
-    finally:
-        os.close(item)
 
 
 def _as_text(path: str) -> str:
@@ -186,16 +184,13 @@ def _as_text(path: str) -> str:
 
 def _tar_chunks(root: int, request: pb.FileRequest) -> Iterator[bytes]:
     kernel_devices = _kernel_tree_devices(root)
-    item = _open(root, request.path, follow=request.follow)
-    try:
+    with closing_descriptor(_open(root, request.path, follow=request.follow)) as item:
         if os.fstat(item).st_dev in kernel_devices:
             raise FailedPrecondition(
                 f"cannot copy {request.path}: it is on a kernel file system such as /proc",
                 remedy="Read it with `exec`.",
             )
         yield from pack(item, os.path.basename(request.path.rstrip("/")) or ".", empty=kernel_devices)
-    finally:
-        os.close(item)
 
 
 def _kernel_tree_devices(root: int) -> set[int]:

@@ -19,6 +19,7 @@ from pyswarm.agent_runtime.container.logs.taps import Listener
 from pyswarm.agent_runtime.container.logs.terminal_pump import TerminalPump
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord
 from pyswarm.agent_runtime.container.spawner.client import StartBarrierHandle
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 from pyswarm.common.clock import Clock
 
 
@@ -179,12 +180,9 @@ class Entry:
             return self.terminal.writable()
         if self.record.config.tty:
             return None  # its terminal was lost with the spawner
-        try:
+        with suppress_errno(errno.ENXIO):
             return os.open(self.directory / STDIN, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        except OSError as error:
-            if error.errno != errno.ENXIO:
-                raise
-            return None  # the container has closed its stdin
+        return None  # the container has closed its stdin
 
     async def drain_output(self) -> None:
         """After the container has exited, wait until its last output can be read."""

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.inotify import OVERFLOWED, Inotify
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
@@ -72,11 +73,8 @@ class OomWatch:
         if watched.watch is not None:
             del self._names[watched.watch]
             assert self._inotify is not None, "a watch implies an inotify instance"
-            try:
+            with suppress_errno(errno.EINVAL):  # already removed with its cgroup
                 self._inotify.remove(watched.watch)
-            except OSError as error:
-                if error.errno != errno.EINVAL:  # already removed with its cgroup
-                    raise
 
     def close(self) -> None:
         for name in list(self._watched):

@@ -8,6 +8,7 @@ import asyncio
 import os
 from collections.abc import Iterable
 
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.common.log import get_logger
 
@@ -52,11 +53,8 @@ def _erase(batch: list[str]) -> None:
         try:
             # Keep the directory open, so that close frees its block. rmdir would do so while it holds the parent's
             # lock, and the event loop could not create or remove a container until the disk had discarded the block.
-            directory = os.open(discarded, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
-            try:
+            with closing_descriptor(os.open(discarded, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)):
                 remove_tree(discarded)
-            finally:
-                os.close(directory)
         except OSError as error:
             log.error(
                 "failed to delete a removed container's directory; retrying when the runtime restarts",

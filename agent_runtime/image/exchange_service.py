@@ -20,15 +20,11 @@ class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
     async def GetDocuments(self, request: pb.ImageRequest, context: Any) -> pb.ImageDocuments:
         return await self._exchange.documents(request.digest, request.wait_seconds)
 
-    async def ReadLayer(self, request: pb.ImageRequest, context: Any) -> AsyncIterator[pb.LayerChunk]:
-        async with aclosing(self._exchange.read_layer(request.digest, request.diff_id, request.wait_seconds)) as chunks:
-            async for chunk in chunks:
-                yield chunk
+    def ReadLayer(self, request: pb.ImageRequest, context: Any) -> AsyncIterator[pb.LayerChunk]:
+        return self._exchange.read_layer(request.digest, request.diff_id, request.wait_seconds)
 
-    async def BeginImage(self, request: pb.BeginImageRequest, context: Any) -> AsyncIterator[pb.BeginImageResponse]:
-        async with aclosing(self._exchange.begin(request)) as steps:
-            async for step in steps:
-                yield step
+    def BeginImage(self, request: pb.BeginImageRequest, context: Any) -> AsyncIterator[pb.BeginImageResponse]:
+        return self._exchange.begin(request)
 
     async def AddLayer(self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any) -> pb.AddLayerResponse:
         """Used by workers of an earlier release, which send the layer unrequested."""
@@ -37,12 +33,10 @@ class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
                 raise OutOfSequence("another pull has taken over the transfer of the layer", remedy="Send it again.")
         return pb.AddLayerResponse()
 
-    async def ReceiveLayer(
+    def ReceiveLayer(
         self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any
     ) -> AsyncIterator[pb.ReceiveLayerResponse]:
-        async with aclosing(self._exchange.receive_layer(aiter(request_iterator))) as steps:
-            async for step in steps:
-                yield step
+        return self._exchange.receive_layer(aiter(request_iterator))
 
     async def GetOffer(self, request: pb.GetOfferRequest, context: Any) -> pb.ImageOffer:
         exchange = self._exchange

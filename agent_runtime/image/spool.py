@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO
 
 from pyswarm.agent_runtime.image.content import disk_error
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.proto.errors import OutOfSequence
 
 SEGMENT_BYTES = 2 << 20
@@ -59,10 +60,8 @@ class Spool:
         with self._lock:
             self._segments = range(self._segments.start, number + 1)
         file = os.open(self.segment_path(number), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
+        with closing_descriptor(file):
             written = os.pwrite(file, data[: SEGMENT_BYTES - offset], offset)
-        finally:
-            os.close(file)
         self.size += written
         return written
 
@@ -154,11 +153,8 @@ class SpoolReader(io.RawIOBase):
         if number != self._segment:
             self._segment = number
             self._spool.move_cursor(self, number)
-        file = os.open(self._spool.segment_path(number), os.O_RDONLY | os.O_CLOEXEC)
-        try:
+        with closing_descriptor(os.open(self._spool.segment_path(number), os.O_RDONLY | os.O_CLOEXEC)) as file:
             count = os.preadv(file, [buffer], offset)
-        finally:
-            os.close(file)
         self._position += count
         return count
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from pyswarm.agent_runtime.kernel.syscalls import ioctl, statfs_kind, syncfs
-from pyswarm.agent_runtime.kernel.trees import directory_descriptor
+from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
+from pyswarm.agent_runtime.kernel.syscalls import ioctl, statfs_kind, suppress_errno, syncfs
 
 _SUPER_MAGIC = 0x9123683E
 _RESIZE = 0x50009403
@@ -187,11 +187,8 @@ def delete_stale_qgroups(directory: Path) -> None:
     """Delete the quota groups of deleted subvolumes, which older kernels keep."""
     for tree_id in qgroup_ids(directory):
         if not any(_search(directory, _ROOT_TREE, tree_id, _ROOT_ITEM)):
-            try:
+            with suppress_errno(errno.ENOENT, errno.EBUSY):  # a newer kernel is deleting it
                 _ioctl(directory, _QGROUP_CREATE, struct.pack("=8xQ", tree_id))
-            except OSError as error:
-                if error.errno not in (errno.ENOENT, errno.EBUSY):  # a newer kernel is deleting it
-                    raise
 
 
 def rescan_inconsistent_quotas(directory: Path) -> None:

@@ -8,7 +8,8 @@ import os
 import stat
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.syscalls import openat2, suppress_errno
 
 _OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
 _CHUNK_BYTES = 1024 * 1024
@@ -26,16 +27,10 @@ def copy_directory(rootfs: int, path: str, tree: int, *, keep_root_attributes: b
         source = openat2(rootfs, path.lstrip("/") or ".", flags, resolve=_IN_ROOT)
     except FileNotFoundError:
         return False
-    try:
-        target = os.open(".", flags, dir_fd=tree)
-        try:
-            _copy_content(source, target)
-            if not keep_root_attributes:
-                copy_attributes(source, target)
-        finally:
-            os.close(target)
-    finally:
-        os.close(source)
+    with closing_descriptor(source), closing_descriptor(os.open(".", flags, dir_fd=tree)) as target:
+        _copy_content(source, target)
+        if not keep_root_attributes:
+            copy_attributes(source, target)
     return True
 
 
@@ -56,22 +51,17 @@ def _copy(source: int, target: int, name: str) -> None:
         os.chmod(name, stat.S_IMODE(status.st_mode), dir_fd=target)
         return
     is_directory = stat.S_ISDIR(status.st_mode)
-    old = os.open(name, _OPEN | (os.O_DIRECTORY if is_directory else 0), dir_fd=source)
-    try:
+    with closing_descriptor(os.open(name, _OPEN | (os.O_DIRECTORY if is_directory else 0), dir_fd=source)) as old:
         if is_directory:
             os.mkdir(name, 0o700, dir_fd=target)
         new = os.open(name, _OPEN | os.O_DIRECTORY, dir_fd=target) if is_directory else _new_file(name, target)
-        try:
+        with closing_descriptor(new):
             if is_directory:
                 _copy_content(old, new)
             else:
                 while os.sendfile(new, old, None, _CHUNK_BYTES):
                     pass
             copy_attributes(old, new)
-        finally:
-            os.close(new)
-    finally:
-        os.close(old)
 
 
 def _new_file(name: str, target: int) -> int:
@@ -84,9 +74,6 @@ def copy_attributes(old: int, new: int) -> None:
     os.fchown(new, status.st_uid, status.st_gid)
     os.fchmod(new, stat.S_IMODE(status.st_mode))
     for name in os.listxattr(old):
-        try:
+        with suppress_errno(errno.EOPNOTSUPP):  # before Linux 6.6, tmpfs has no user xattrs
             os.setxattr(new, name, os.getxattr(old, name))
-        except OSError as error:
-            if error.errno != errno.EOPNOTSUPP:  # before Linux 6.6, tmpfs has no user xattrs
-                raise
     os.utime(new, ns=(status.st_atime_ns, status.st_mtime_ns))

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from io import FileIO
 from pathlib import Path
 
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
+
 _GET_STATUS64, _SET_CAPACITY, _CONFIGURE, _CTL_GET_FREE = 0x4C05, 0x4C07, 0x4C0A, 0x4C82
 _AUTOCLEAR, _DIRECT_IO = 4, 16
 _CONFIG = struct.Struct("=II52xI240x")
@@ -45,16 +47,13 @@ def _open_device(image: Path) -> FileIO:
 def _find(file: FileIO, name: str) -> FileIO | None:
     status = os.fstat(file.fileno())
     for entry in Path("/sys/block").glob("loop*"):
-        try:
+        with suppress_errno(errno.ENOENT, errno.ENXIO, errno.ENODEV):  # it has no backing file, or is detaching
             if not (entry / "loop/backing_file").read_bytes().endswith(os.fsencode(f"/{name}\n")):
                 continue
             with FileIO(f"/dev/{entry.name}") as device:
                 identity = _STATUS.unpack(fcntl.ioctl(device, _GET_STATUS64, bytes(_STATUS.size)))
                 if identity == (status.st_dev, status.st_ino):
                     return FileIO(device.name)
-        except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.ENXIO, errno.ENODEV):  # it has no backing file, or is detaching
-                raise
     return None
 
 

@@ -12,8 +12,9 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.process import kernel_version
-from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unmount
+from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, suppress_errno, syscall, unmount
 
 _DISABLED_OVERLAY_FEATURES = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b"index", "off"))
 """With these on, a renamed directory or a `chmod` leaves entries without content in the upper directory, which then
@@ -44,11 +45,8 @@ def overlay(
     `at` and cloned from it. Raises OSError.
     """
     if kernel_version() >= (6, 5):  # checked rather than tried, because an older kernel would log an error
-        try:
+        with suppress_errno(errno.EINVAL, errno.ENOSYS):
             return _overlay_detached(lower, upper, work, durable=durable, metacopy=metacopy)
-        except OSError as error:
-            if error.errno not in (errno.EINVAL, errno.ENOSYS):
-                raise
     return _overlay_legacy(lower, upper, work, Path(at), durable=durable, metacopy=metacopy)
 
 
@@ -82,8 +80,7 @@ def _set(context: int, key: str, value: Path | str) -> None:
 
 def new(kind: str, options: Sequence[str], attributes: int) -> int:
     """Return a new detached file system, with options such as `size=64k` and `MOUNT_ATTR_*`. Raises OSError."""
-    context = syscall("fsopen", kind.encode(), n.FSOPEN_CLOEXEC)
-    try:
+    with closing_descriptor(syscall("fsopen", kind.encode(), n.FSOPEN_CLOEXEC)) as context:
         for option in options:
             key, equals, value = option.partition("=")
             if equals:
@@ -92,8 +89,6 @@ def new(kind: str, options: Sequence[str], attributes: int) -> int:
                 syscall("fsconfig", context, n.FSCONFIG_SET_FLAG, key.encode(), None, 0)
         syscall("fsconfig", context, n.FSCONFIG_CMD_CREATE, None, None, 0)
         return syscall("fsmount", context, n.FSMOUNT_CLOEXEC, attributes)
-    finally:
-        os.close(context)
 
 
 def _overlay_legacy(
@@ -137,16 +132,11 @@ def clone_tree(path: Path, *, recursive: bool = True) -> int:
 
 def clone_beneath(directory: str, path: str, *, recursive: bool = True) -> int:
     """Return `clone_tree` of a path in a directory. Raises OSError (EXDEV if a symlink leads outside it)."""
-    root = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with closing_descriptor(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
         target = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS)
-    finally:
-        os.close(root)
-    try:
+    with closing_descriptor(target):
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH | (n.AT_RECURSIVE if recursive else 0)
         return syscall("open_tree", target, b"", flags)
-    finally:
-        os.close(target)
 
 
 def set_attributes(tree: int, attributes: int, *, propagation: int = n.MS_PRIVATE) -> None:

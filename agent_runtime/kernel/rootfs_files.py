@@ -11,6 +11,7 @@ from collections.abc import Mapping
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.program_format import open_how
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 
@@ -29,7 +30,7 @@ def read_file(root: int, path: str) -> str:
         if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
             return ""
         raise
-    try:
+    with closing_descriptor(descriptor):
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):
             return ""
@@ -37,8 +38,6 @@ def read_file(root: int, path: str) -> str:
             raise OSError(errno.EFBIG, f"{path} in the image is larger than {LARGEST_READ_BYTES} bytes")
         with open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as file:
             return file.read(status.st_size).decode("utf-8", "replace")
-    finally:
-        os.close(descriptor)
 
 
 def follow_links(root: int, path: str) -> str:
@@ -66,10 +65,8 @@ def _read_link(root: int, path: str) -> str:
         descriptor = openat2(root, path, os.O_PATH | os.O_NOFOLLOW, resolve=_RESOLVE)
     except OSError:
         return ""  # the error is reported when the path is used
-    try:
+    with closing_descriptor(descriptor):
         return os.readlink("", dir_fd=descriptor) if stat.S_ISLNK(os.fstat(descriptor).st_mode) else ""
-    finally:
-        os.close(descriptor)
 
 
 def write_files(root: int, directory: str, contents: Mapping[str, str], links: Mapping[str, str] = {}) -> None:

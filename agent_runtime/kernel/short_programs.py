@@ -5,6 +5,8 @@ import select
 import signal
 from collections.abc import Sequence
 
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+
 _MESSAGE_BYTES_MAX = 600
 
 
@@ -30,10 +32,7 @@ def run_program(
 
 
 def _wait_for_exit(pid: int, seconds: float | None) -> bool:
-    pidfd = os.pidfd_open(pid)
-    try:
+    with closing_descriptor(os.pidfd_open(pid)) as pidfd:
         poll = select.poll()
         poll.register(pidfd, select.POLLIN)
         return bool(poll.poll(None if seconds is None else seconds * 1000))
-    finally:
-        os.close(pidfd)

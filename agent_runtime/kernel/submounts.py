@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unshare
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 
 T = TypeVar("T")
 

@@ -19,6 +19,19 @@ _STATFS_BYTES = 256
 """Larger than `struct statfs` on any architecture."""
 
 
+class suppress_errno:
+    """Like `contextlib.suppress`, for an OSError with one of these numbers."""
+
+    def __init__(self, *numbers: int) -> None:
+        self._numbers = numbers
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        return isinstance(error, OSError) and error.errno in self._numbers
+
+
 def syscall(name: str, *arguments: int | bytes | None) -> int:
     """Make one system call; return its result or raise OSError naming it. Bytes are passed as pointers."""
     result = raw_syscall(n.SYS[name], *arguments)

@@ -9,9 +9,11 @@ import os
 import stat
 import tempfile
 from collections.abc import Collection, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
+
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 
 try:
     from pyswarm.agent_runtime.kernel import _unlocked
@@ -21,27 +23,12 @@ else:
     HAS_NATIVE = True
 
 
-def directory_descriptor(directory: Path) -> AbstractContextManager[int]:
-    return closing_descriptor(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
-
-
-@contextmanager
-def closing_descriptor(descriptor: int) -> Iterator[int]:
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
-
-
 def remove_tree(directory: str, *, native: bool = HAS_NATIVE) -> None:
     """Remove a directory tree of any depth, without following symlinks. Raises OSError."""
     if native:
-        try:
+        with suppress_errno(errno.ENAMETOOLONG):
             _unlocked.remove_tree(directory)
             return
-        except OSError as error:
-            if error.errno != errno.ENAMETOOLONG:
-                raise
     _remove_iteratively(directory)
 
 
@@ -95,11 +82,7 @@ def tree_bytes(directory: str, *, exclude: Collection[str] = ()) -> int:
 
 
 def _stat_entries(directory: str) -> Iterator[tuple[os.stat_result, str]]:
-    try:
-        with os.scandir(directory) as entries:
-            for entry in entries:
-                with suppress(FileNotFoundError):
-                    yield entry.stat(follow_symlinks=False), entry.path
-    except OSError as error:
-        if error.errno not in (errno.ENOENT, errno.ENAMETOOLONG):
-            raise
+    with suppress_errno(errno.ENOENT, errno.ENAMETOOLONG), os.scandir(directory) as entries:
+        for entry in entries:
+            with suppress(FileNotFoundError):
+                yield entry.stat(follow_symlinks=False), entry.path

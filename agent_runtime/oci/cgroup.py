@@ -26,6 +26,7 @@ from pyswarm.agent_runtime.kernel.cgroups.limits import (
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.cgroups.view import inherit_cpus
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 from pyswarm.proto.errors import FailedPrecondition
 
 OWN_PARENT = "pyswarm-oci"
@@ -201,11 +202,8 @@ class ContainerCgroup:
         pids: set[int] = set()
         for directory in self.directories().values():
             for cgroup_dir in _tree(directory):
-                try:
+                with suppress_errno(errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):
                     pids.update(int(line) for line in (cgroup_dir / "cgroup.procs").read_text().split())
-                except OSError as error:
-                    if error.errno not in (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):
-                        raise
         return pids - {0}
 
     def remove(self) -> None:
@@ -225,11 +223,9 @@ class ContainerCgroup:
             return
         for mount_point in self.cgroups.layout.hierarchies:
             for parent in parents[: names.index(OWN_PARENT) + 1]:
-                try:
+                # In use by another container, or removed with one.
+                with suppress_errno(errno.EBUSY, errno.ENOTEMPTY, errno.ENOENT):
                     os.rmdir(mount_point / parent)
-                except OSError as error:  # in use by another container, or removed with one
-                    if error.errno not in (errno.EBUSY, errno.ENOTEMPTY, errno.ENOENT):
-                        raise
 
 
 def _tree(directory: Path) -> list[Path]:

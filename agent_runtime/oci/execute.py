@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.bundle.users import with_default_environment
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable, validate_process
 from pyswarm.agent_runtime.kernel import executor, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.kernel.rootfs_files import read_file
 from pyswarm.agent_runtime.oci import seccomp_listener, terminal
@@ -111,10 +112,8 @@ def _passwd(container: Container) -> str:
         root = os.open(f"/proc/{container.pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     except FileNotFoundError:
         return ""  # it has just exited; joining it will report that
-    try:
+    with closing_descriptor(root):
         return read_file(root, "/etc/passwd")
-    finally:
-        os.close(root)
 
 
 def process_of(spec: Spec, options: ExecOptions) -> Process:

@@ -10,6 +10,7 @@ from contextlib import suppress
 import msgspec
 
 from pyswarm.agent_runtime.bundle.runtime_spec import Hook, Process
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.process import exit_code, open_pidfd
 from pyswarm.agent_runtime.kernel.program_format import FAILURE
 from pyswarm.agent_runtime.oci import hooks, scope, terminal
@@ -45,8 +46,7 @@ def start(root: StateRoot, container: Container, warn: Callable[[str], None]) ->
     except hooks.HookFailed:
         _destroy(root, container, warn)
         raise
-    report = os.open(root.report(container.id), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-    try:
+    with closing_descriptor(os.open(root.report(container.id), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)) as report:
         go = os.open(root.go(container.id), os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         os.unlink(root.go(container.id))
         os.write(go, b"1")
@@ -55,8 +55,6 @@ def start(root: StateRoot, container: Container, warn: Callable[[str], None]) ->
         poll.register(report, select.POLLIN)
         poll.poll()  # a failure record, or EOF once it has reached execve
         failure = os.read(report, FAILURE.size)
-    finally:
-        os.close(report)
     explain_report(failure, container.steps, spec.process, first=container.first_step)
     hooks.run_and_warn("poststart", spec.hooks.poststart, oci_state(container, RUNNING), warn)
 
@@ -94,11 +92,8 @@ def kill(root: StateRoot, container: Container, number: int, *, all_processes: b
     else:
         pidfd = open_pidfd(container.process)
         if pidfd is not None:
-            try:
-                with suppress(ProcessLookupError):
-                    signal.pidfd_send_signal(pidfd, number)
-            finally:
-                os.close(pidfd)
+            with closing_descriptor(pidfd), suppress(ProcessLookupError):
+                signal.pidfd_send_signal(pidfd, number)
     if status == PAUSED and number == signal.SIGKILL:
         # In a v1 hierarchy a frozen process does not die before it is thawed.
         ContainerCgroup.of(container.cgroup).freeze(frozen=False)
@@ -144,7 +139,7 @@ def _wait_for_exit(container: Container) -> None:
     pidfd = open_pidfd(container.process)
     if pidfd is None:
         return
-    try:
+    with closing_descriptor(pidfd):
         poll = select.poll()
         poll.register(pidfd, select.POLLIN)
         if not poll.poll(_EXIT_TIMEOUT_SECONDS * 1000):
@@ -152,8 +147,6 @@ def _wait_for_exit(container: Container) -> None:
                 f"container {container.id} could not be killed",
                 remedy="Use `ps` to see what its processes are waiting for.",
             )
-    finally:
-        os.close(pidfd)
 
 
 def pause(root: StateRoot, container: Container) -> None:

@@ -22,6 +22,7 @@ from pyswarm.agent_runtime.bundle.validate import InvalidConfig, reject
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_directory
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.agent_runtime.kernel.syscalls import syscall, unshare
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
@@ -256,11 +257,8 @@ def _set_propagation(tree: int, requested: Propagation | None) -> None:
 
 
 def _map_ids(tree: int, uids: Sequence[IdMapping], gids: Sequence[IdMapping], *, recursive: bool) -> None:
-    namespace = user_namespace(uids, gids)
-    try:
+    with closing_descriptor(user_namespace(uids, gids)) as namespace:
         mounts.change(tree, id_map=namespace, recursive=recursive)
-    finally:
-        os.close(namespace)
 
 
 def user_namespace(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> int:

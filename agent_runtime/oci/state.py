@@ -20,6 +20,7 @@ import msgspec
 
 from pyswarm.agent_runtime.bundle import runtime_spec
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound
 
@@ -88,10 +89,8 @@ class StateRoot:
             fd = os.open(self._claim_file(container.id), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.write(fd, msgspec.json.encode(container))
-        try:
+        with closing_descriptor(fd):
             yield self.directory(container.id)
-        finally:
-            os.close(fd)
 
     @contextmanager
     def abandoned(self, container_id: str) -> Iterator[Container | None]:
@@ -129,11 +128,9 @@ class StateRoot:
     def _claims_lock(self) -> Iterator[None]:
         """Briefly exclude other processes from creating or inspecting claims."""
         descriptor = os.open(self.path / ".lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
+        with closing_descriptor(descriptor):
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             yield
-        finally:
-            os.close(descriptor)
 
     def _claim_file(self, container_id: str) -> Path:
         return self.directory(container_id) / "claim.json"

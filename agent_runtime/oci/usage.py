@@ -15,6 +15,7 @@ from pyswarm.agent_runtime.kernel.cgroups.counters import (
     v1_cpu_times,
     v2_cpu_times,
 )
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 
 
@@ -90,12 +91,9 @@ def _memory_v2(directory: Path | None) -> dict[str, Any]:
 
 
 def _read(directory: Path | None, name: str) -> bytes:
-    try:
+    with suppress_errno(errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):
         return (directory / name).read_bytes() if directory else b""
-    except OSError as error:
-        if error.errno in (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):
-            return b""
-        raise
+    return b""
 
 
 def _number(directory: Path | None, name: str) -> int:

@@ -10,7 +10,7 @@ from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import UNFINISHED, VolumeDirectory
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.agent_runtime.volume.freeze import Freeze, FreezeBroken
-from pyswarm.common.exception_groups import first_error
+from pyswarm.common.dedicated_task import unwrapping_task_group
 from pyswarm.proto.errors import FailedPrecondition
 
 FREEZE_SECONDS_MAX: Final = 2.0
@@ -76,17 +76,14 @@ class Snapshotter:
         The ioctls cannot be interrupted, so they continue after an early thaw. A single snapshot is atomic even then.
         """
         work, freeze, stayed_frozen = None, Freeze(), False
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                try:
-                    async with self._frozen([snapshot.volume_name for snapshot in snapshots]) as freeze:
-                        work = tasks.create_task(self._pool.on_disk(action, _create, snapshots))
-                        await asyncio.wait([work], timeout=self._freeze_seconds_max)
-                        stayed_frozen = work.done()
-                except FreezeBroken:
-                    stayed_frozen = False
-        except ExceptionGroup as group:
-            raise first_error(group) from None
+        async with unwrapping_task_group() as tasks:
+            try:
+                async with self._frozen([snapshot.volume_name for snapshot in snapshots]) as freeze:
+                    work = tasks.create_task(self._pool.on_disk(action, _create, snapshots))
+                    await asyncio.wait([work], timeout=self._freeze_seconds_max)
+                    stayed_frozen = work.done()
+            except FreezeBroken:
+                stayed_frozen = False
         return stayed_frozen or (work is not None and len(snapshots) == 1), freeze
 
 

@@ -15,6 +15,7 @@ from pyswarm.agent_runtime.kernel.cgroups.counters import counter
 from pyswarm.agent_runtime.kernel.cgroups.layout import Layout
 from pyswarm.agent_runtime.kernel.cgroups.limits import Limits
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 from pyswarm.agent_runtime.protection.cap_plan import UNLIMITED, CgroupUsage, plan_limits
 from pyswarm.common.log import get_logger
 
@@ -190,11 +191,8 @@ def _unreclaimable_v2(cgroup: Path) -> int:
 def _original_limit(controller: Controller, parent: Path) -> int:
     """Return the limit that an administrator gave the parent cgroup, and remember it for the next runtime."""
     attribute = _ORIGINAL_LIMIT_XATTR + controller.name
-    try:
+    with suppress_errno(errno.ENODATA):
         return int(os.getxattr(parent, attribute))
-    except OSError as error:
-        if error.errno != errno.ENODATA:
-            raise
     limit = controller.read_limit(parent)
     os.setxattr(parent, attribute, str(limit).encode())
     return limit

@@ -9,6 +9,7 @@ from typing import Protocol
 
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import syscall, unmount
 from pyswarm.agent_runtime.volume.file_system import FileSystem, remedy_for
 from pyswarm.common.stored_paths import is_directory
@@ -37,10 +38,8 @@ class KernelMounter:
             details = "".join(f" ({message})" for message in getattr(error, "__notes__", ()))
             remedy = remedy_for(file_system, error.errno or 0)
             raise FailedPrecondition(f"cannot mount {file_system}: {reason}{details}", remedy=remedy) from error
-        try:
+        with closing_descriptor(tree):
             syscall("move_mount", tree, b"", n.AT_FDCWD, os.fsencode(target), n.MOVE_MOUNT_F_EMPTY_PATH)
-        finally:
-            os.close(tree)
 
     def unmount(self, target: Path) -> None:
         unmount(target)

@@ -13,8 +13,8 @@ from functools import partial
 from weakref import WeakValueDictionary
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.syscalls import openat2, suppress_errno
 
 _BENEATH = n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS | n.RESOLVE_NO_XDEV
 _IGNORED_ERRORS = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV})
@@ -101,12 +101,9 @@ def _desired_mode(status: os.stat_result) -> int:
 
 
 def _open(directory: int, path: str, flags: int) -> int | None:
-    try:
+    with suppress_errno(*_IGNORED_ERRORS):
         return openat2(directory, path, flags | os.O_CLOEXEC, resolve=_BENEATH)
-    except OSError as error:
-        if error.errno in _IGNORED_ERRORS:
-            return None
-        raise
+    return None
 
 
 def _path_of(descriptor: int) -> str:

@@ -16,8 +16,8 @@ from typing import Final
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_directory
-from pyswarm.agent_runtime.kernel.syscalls import openat2, syncfs, syscall
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_descriptor
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directory_descriptor
+from pyswarm.agent_runtime.kernel.syscalls import openat2, suppress_errno, syncfs, syscall
 from pyswarm.proto.errors import FailedPrecondition
 
 DEFAULT_MARK: Final = "pyswarm-image"
@@ -71,12 +71,9 @@ def finish_move(directory: Path, mark: str) -> bool:
         return False
     with closing_descriptor(os.open(complete, _OPEN_FLAGS | os.O_NOFOLLOW)) as source:
         for name in os.listdir(source):
-            try:
+            # EEXIST and ENOTEMPTY mean that a container or another node created it first.
+            with suppress_errno(errno.EEXIST, errno.ENOTEMPTY):
                 _move_without_replacing(source, directory / name)
-            except OSError as error:
-                # EEXIST and ENOTEMPTY mean that a container or another node created it first.
-                if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
-                    raise
     shutil.rmtree(complete)
     return True
 
@@ -101,12 +98,9 @@ def _is_real_directory(path: Path) -> bool:
 
 
 def _copy_root_attributes(source: int, directory: Path) -> None:
-    with directory_descriptor(directory) as destination:
-        try:
-            copy_attributes(source, destination)
-        except OSError as error:
-            if error.errno not in _NOT_PERMITTED_ERRORS:  # the server decides on ownership
-                raise
+    # The server decides on ownership.
+    with directory_descriptor(directory) as destination, suppress_errno(*_NOT_PERMITTED_ERRORS):
+        copy_attributes(source, destination)
 
 
 def _copy(source: int, staging: Path, target: str, mark: str) -> None:

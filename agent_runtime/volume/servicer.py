@@ -1,7 +1,6 @@
 """gRPC servicer of the VolumeData service. `main.py` imports it for the first job."""
 
 from collections.abc import AsyncIterator
-from contextlib import aclosing
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -46,10 +45,8 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
     async def InspectPool(self, _request: pb.InspectPoolRequest, _context: Any) -> pb.PoolReport:
         return await self.replication.report() if self._parts.pool_mounts.has_pool() else pb.PoolReport()
 
-    async def ExportVolume(self, request: pb.ExportVolumeRequest, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
-        async with aclosing(self._jobs.export(request.name, operation_id=request.operation_id)) as chunks:
-            async for chunk in chunks:
-                yield chunk
+    def ExportVolume(self, request: pb.ExportVolumeRequest, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
+        return self._jobs.export(request.name, operation_id=request.operation_id)
 
     async def ImportVolume(self, request_iterator: AsyncIterator[pb.VolumeChunk], _context: Any) -> pb.JobVolumeResult:
         return await self._jobs.receive(aiter(request_iterator))
@@ -60,23 +57,17 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
     async def OfferSnapshots(self, request: pb.SnapshotRequest, _context: Any) -> pb.SnapshotOffer:
         return await self.replication.offers.offer(request)
 
-    async def SendSnapshot(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
-        async with aclosing(self.replication.streams.send(request)) as chunks:
-            async for chunk in chunks:
-                yield chunk
+    def SendSnapshot(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
+        return self.replication.streams.send(request)
 
-    async def ReceiveSnapshot(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
-        async with aclosing(self.replication.streams.receive(request)) as chunks:
-            async for chunk in chunks:
-                yield chunk
+    def ReceiveSnapshot(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
+        return self.replication.streams.receive(request)
 
     async def CommitRound(self, request: pb.CommitRoundRequest, _context: Any) -> pb.VolumeJobResult:
         return await self.replication.commit_round(request)
 
-    async def DigestSnapshot(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
-        async with aclosing(self.replication.streams.digest(request)) as chunks:
-            async for chunk in chunks:
-                yield chunk
+    def DigestSnapshot(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
+        return self.replication.streams.digest(request)
 
     @property
     def pool(self) -> Pool:

@@ -12,7 +12,7 @@ from typing import Any
 
 from lib import kill_at_step
 
-from pyswarm.agent_runtime.kernel.trees import directory_descriptor
+from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.pool.mounts import PoolMounts
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.proto.v1 import types_pb2 as types

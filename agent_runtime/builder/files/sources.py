@@ -27,9 +27,9 @@ from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.patterns import ignore_patterns

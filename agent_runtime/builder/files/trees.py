@@ -13,8 +13,8 @@ from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.common.dockerfile.patterns import walk
 
 IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS

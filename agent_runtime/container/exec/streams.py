@@ -12,6 +12,7 @@ import struct
 import termios
 
 from pyswarm.agent_runtime.kernel import terminals
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 
 _READ_BYTES = 64 * 1024
 _TERMINAL_DRAIN_SECONDS = 1.0
@@ -134,11 +135,8 @@ class ExecStreams:
 async def write_all(descriptor: int, data: bytes) -> bool:
     """Write all of `data` to a non-blocking descriptor. Return False if the reader has closed its end."""
     # Use a duplicate: the original may be closed while we wait, and its number reused at once.
-    duplicate = os.dup(descriptor)
-    try:
+    with closing_descriptor(os.dup(descriptor)) as duplicate:
         return await _write_all(duplicate, memoryview(data))
-    finally:
-        os.close(duplicate)
 
 
 async def _write_all(descriptor: int, view: memoryview) -> bool:

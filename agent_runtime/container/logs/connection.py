@@ -6,6 +6,7 @@ import os
 import socket
 from typing import Any
 
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 from pyswarm.common.values.log_address import LogAddress
 
 
@@ -21,11 +22,8 @@ async def connect(address: LogAddress, collector: str) -> socket.socket:
 
 async def _connect_path(path: str, collector: str) -> socket.socket:
     """Connect to a Unix socket of either type, datagram or stream."""
-    try:
+    with suppress_errno(errno.EPROTOTYPE):
         return await _connect_socket(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM), path, collector)
-    except OSError as error:
-        if error.errno != errno.EPROTOTYPE:
-            raise
     return await _connect_socket(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM), path, collector)
 
 

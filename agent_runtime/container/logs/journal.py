@@ -8,6 +8,7 @@ import socket
 from collections.abc import Mapping, Sequence
 
 from pyswarm.agent_runtime.container.logs.format import Line
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.common.values.log_address import JOURNAL_SOCKET
 
 _ALL_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
@@ -35,16 +36,13 @@ def field_name(text: str) -> str:
 
 async def _send_in_file(connection: socket.socket, entry: bytes) -> None:
     """Send an entry that is too large for a datagram as a file descriptor."""
-    file = _sealed_file(entry)
-    try:
+    with closing_descriptor(_sealed_file(entry)) as file:
         while True:
             try:
                 socket.send_fds(connection, [b""], [file])
                 return
             except BlockingIOError:
                 await _wait_writable(connection)
-    finally:
-        os.close(file)
 
 
 def _sealed_file(entry: bytes) -> int:

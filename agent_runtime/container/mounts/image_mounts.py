@@ -25,9 +25,9 @@ from pyswarm.agent_runtime.container.mounts.volume_setup import create_beneath, 
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel import mounts, rootfs_files
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.submounts import submount
 from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.agent_runtime.volume.ownership import apply_owner
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition

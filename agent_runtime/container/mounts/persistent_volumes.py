@@ -5,7 +5,6 @@ As in Docker, these volumes exist and are populated from the image before the fi
 """
 
 import asyncio
-import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from pyswarm.agent_runtime.container.mounts.anonymous_volumes import containers_
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.runs.files import sync
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
 from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.common.log import get_logger
@@ -85,15 +85,13 @@ class PersistentVolumes:
     def _populate(self, record: ContainerRecord) -> None:
         state_path = str(self._preparer.state.path(record.id))
         rootfs = self._preparer.overlay(record, state_path, record.created.layers, read_only=True)
-        try:
+        with closing_descriptor(rootfs):
             for mount in _volumes_of(record):
                 if not origin_of(mount.volume).is_mounted and not self._volumes.origin_of(mount.source).is_mounted:
                     copy = not mount.no_copy and not mount.subpath
                     directory = self._volumes.directory(mount.source)
                     is_durable = record.needs_durable_volume(mount.source)
                     self._volumes.populate(directory, rootfs, mount.target, copy=copy, sync=is_durable)
-        finally:
-            os.close(rootfs)
 
     def remove_anonymous(self, record: ContainerRecord) -> list[str]:
         """Remove a removed container's anonymous volumes, unless they are in use. Return the directories to erase."""

@@ -21,6 +21,7 @@ from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel import mounts, rootfs_files
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unshare
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition
@@ -133,11 +134,8 @@ def _attach(
         if create_mount_point and not bind.destination.startswith(_KERNEL_TREES):
             _create_mount_point(root, bind.destination, is_directory=stat.S_ISDIR(os.fstat(tree).st_mode))
         flags = os.O_PATH | os.O_CLOEXEC | (0 if follow else os.O_NOFOLLOW)
-        target = openat2(root, bind.destination, flags, resolve=_IN_ROOT)
-        try:
+        with closing_descriptor(openat2(root, bind.destination, flags, resolve=_IN_ROOT)) as target:
             syscall("move_mount", tree, b"", target, b"", _EMPTY_PATHS)
-        finally:
-            os.close(target)
     except FileNotFoundError:
         return  # its parent, such as /dev, only exists while the container runs
     finally:
@@ -146,12 +144,8 @@ def _attach(
 
 def _create_mount_point(root: int, path: str, *, is_directory: bool) -> None:
     directory, name = posixpath.split(rootfs_files.follow_links(root, path))
-    parent = rootfs_files.make_directory(root, directory)
-    try:
-        with suppress(FileExistsError):
-            if is_directory:
-                os.mkdir(name or ".", 0o755, dir_fd=parent)
-            else:
-                os.mknod(name or ".", stat.S_IFREG | 0o644, dir_fd=parent)
-    finally:
-        os.close(parent)
+    with closing_descriptor(rootfs_files.make_directory(root, directory)) as parent, suppress(FileExistsError):
+        if is_directory:
+            os.mkdir(name or ".", 0o755, dir_fd=parent)
+        else:
+            os.mknod(name or ".", stat.S_IFREG | 0o644, dir_fd=parent)

@@ -15,7 +15,8 @@ from weakref import WeakValueDictionary
 from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.mounts.image_mounts import image_overlay
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor, remove_tree
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver, origin_of
 from pyswarm.agent_runtime.volume.volumes import Volumes

@@ -16,8 +16,8 @@ from pyswarm.agent_runtime.bundle import build
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, volume_directory
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_descriptor
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directory_descriptor
+from pyswarm.agent_runtime.kernel.syscalls import openat2, suppress_errno
 from pyswarm.agent_runtime.volume import SUBPATH_MARK
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin, has_cluster_driver
 from pyswarm.agent_runtime.volume.ownership import apply_group, apply_owner
@@ -216,12 +216,7 @@ def _create_entry(parent: int, name: str, *, template: os.stat_result, is_direct
     except FileExistsError:
         return  # another container created it first, or it is a dangling link, which the caller reports
     created = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
-    try:
-        try:
+    with closing_descriptor(created):
+        with suppress_errno(errno.EPERM, errno.EOPNOTSUPP):  # a file server decides on ownership
             os.fchown(created, template.st_uid, template.st_gid)
-        except OSError as error:
-            if error.errno not in (errno.EPERM, errno.EOPNOTSUPP):  # a file server decides on ownership
-                raise
         os.fchmod(created, stat.S_IMODE(template.st_mode))
-    finally:
-        os.close(created)

@@ -18,8 +18,8 @@ from pyswarm.agent_runtime.container.mounts.image_mounts import SUBPATH_FILE, im
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.image.layers.overlay_diff import Change, ChangeKind, changes
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directory_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_descriptor
 from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition

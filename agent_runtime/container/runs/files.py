@@ -22,6 +22,7 @@ from pyswarm.agent_runtime.container.logs.format import STDIN, STREAMS
 from pyswarm.agent_runtime.container.record import ContainerRecord, PreviousRun, with_name, with_network
 from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE
 from pyswarm.agent_runtime.kernel import small_files
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -71,11 +72,8 @@ def write_was_stopped(directory: Path) -> None:
 def sync(paths: Iterable[Path]) -> None:
     """Fsync files and directories. Raises OSError."""
     for path in paths:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        try:
+        with closing_descriptor(os.open(path, os.O_RDONLY | os.O_CLOEXEC)) as descriptor:
             os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
 
 
 def load_into(directory: Path, record: ContainerRecord) -> ContainerRecord:

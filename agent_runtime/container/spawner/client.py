@@ -23,6 +23,7 @@ from pyswarm.agent_runtime.container.spawner import protocol
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import close_all
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.agent_runtime.kernel.program_format import FAILURE
 from pyswarm.common.log import get_logger
@@ -522,10 +523,7 @@ def _read_only_program() -> int:
     read-only mount stops it from changing the file's content, mode or owner, even when no process is executing the file
     any more (CVE-2019-5736).
     """
-    tree = mounts.clone_tree(Path(sys.executable).resolve(), recursive=False)
-    try:
+    with closing_descriptor(mounts.clone_tree(Path(sys.executable).resolve(), recursive=False)) as tree:
         mounts.set_attributes(tree, n.MOUNT_ATTR_RDONLY)
         # Use a high number, which cannot collide with the descriptors that the spawner inherits.
         return fcntl.fcntl(tree, fcntl.F_DUPFD_CLOEXEC, _FIRST_FREE_DESCRIPTOR)
-    finally:
-        os.close(tree)

@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import os
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -26,6 +25,7 @@ from pyswarm.agent_runtime.image.manifest import (
     read_json,
     read_manifest,
 )
+from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.errors import InvalidArgument
@@ -68,12 +68,8 @@ async def unpacked(chunks: AsyncIterator[bytes], parent: Path) -> AsyncIterator[
 
 
 def _extract(file: Path, directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        with file.open("rb") as source, decompressed(source) as tar:
-            extract(tar, descriptor)
-    finally:
-        os.close(descriptor)
+    with directory_descriptor(directory) as descriptor, file.open("rb") as source, decompressed(source) as tar:
+        extract(tar, descriptor)
 
 
 def images(directory: Path) -> list[SavedImage]:

@@ -33,6 +33,7 @@ from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer, DirectoryCur
 from pyswarm.agent_runtime.image.layers.tar_reader import TeeReader, entries, opened_tar
 from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.common.tar_stream import TarReader, data_extents
 
@@ -151,8 +152,7 @@ class _Writer:
         os.utime(name, ns=_times(entry), dir_fd=parent, follow_symlinks=False)
 
     def _write_regular(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
-        file = os.open(location.name, NEW_FILE, 0o600, dir_fd=location.parent)
-        try:
+        with closing_descriptor(os.open(location.name, NEW_FILE, 0o600, dir_fd=location.parent)) as file:
             if self._recorder is not None:
                 _record(entry, location.path, self._recorder)
             for chunk in self._tar.content(entry):
@@ -161,8 +161,6 @@ class _Writer:
                     written += os.write(file, chunk[written:])
             _set_metadata(entry, file)
             os.utime(file, ns=_times(entry))
-        finally:
-            os.close(file)
 
     def _link(self, entry: tarfile.TarInfo, parent: int, name: str) -> None:
         target = parts_of(entry.linkname)

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 
 NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 _TIMESPEC = struct.Struct("ll")
@@ -52,22 +53,16 @@ def make_directory(parent: int, name: str) -> None:
 
 def change_mode(parent: int, name: str, mode: int) -> None:
     """Change a file's mode, never that of a symlink's target: a container may put a symlink there at any time."""
-    descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
-    try:
+    with closing_descriptor(os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)) as descriptor:
         os.chmod(f"/proc/self/fd/{descriptor}", mode)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager
 def opened_directory(parent: int, name: str) -> Iterator[int]:
     """Yield a readable descriptor of a directory, without following a symlink."""
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-    descriptor = os.open(name, flags, dir_fd=parent)
-    try:
+    with closing_descriptor(os.open(name, flags, dir_fd=parent)) as descriptor:
         yield descriptor
-    finally:
-        os.close(descriptor)
 
 
 def is_directory(parent: int, name: str) -> bool:

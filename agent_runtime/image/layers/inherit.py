@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 
 _BENEATH = n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS
@@ -55,12 +56,9 @@ def _inherit_one(layer: int, path: Path, stack: "_Stack") -> bool:
         if error.errno not in _NO_DIRECTORY:
             raise
         return False  # a later entry has replaced it
-    try:
-        source = _open(visible[0], path)
-        try:
+    with closing_descriptor(target):
+        with closing_descriptor(_open(visible[0], path)) as source:
             metadata, mtime_ns = _read_metadata(source), os.fstat(source).st_mtime_ns
-        finally:
-            os.close(source)
         differs = _read_metadata(target) != metadata
         if differs:
             os.fchown(target, metadata.owner, metadata.group)
@@ -69,8 +67,6 @@ def _inherit_one(layer: int, path: Path, stack: "_Stack") -> bool:
                 os.setxattr(target, name, value)
         os.utime(target, ns=(mtime_ns, mtime_ns))
         return differs
-    finally:
-        os.close(target)
 
 
 class _Stack:
@@ -103,12 +99,10 @@ class _Stack:
                 if error.errno not in _NO_DIRECTORY:
                     raise
                 break  # a whiteout, symlink or file hides the lower layers
-            try:
+            with closing_descriptor(directory):
                 visible.append(layer)
                 if _OPAQUE in os.listxattr(directory):
                     break
-            finally:
-                os.close(directory)
         return visible
 
 
@@ -116,12 +110,8 @@ _NO_DIRECTORY = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 def _is_opaque(layer: int, path: Path) -> bool:
-    with suppress(FileNotFoundError, NotADirectoryError):
-        directory = _open(layer, path)
-        try:
-            return _OPAQUE in os.listxattr(directory)
-        finally:
-            os.close(directory)
+    with suppress(FileNotFoundError, NotADirectoryError), closing_descriptor(_open(layer, path)) as directory:
+        return _OPAQUE in os.listxattr(directory)
     return False
 
 

@@ -10,6 +10,7 @@ import tarfile
 from collections.abc import Collection, Iterator
 
 from pyswarm.agent_runtime.image.layers.safe_paths import DEPTH_MAX
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.proto.errors import FailedPrecondition
 
 _READ_BYTES = 1 << 18
@@ -59,18 +60,13 @@ class _Packer:
                 child = os.open(child_name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
             except FileNotFoundError:
                 continue  # it was removed meanwhile
-            try:
+            with closing_descriptor(child):
                 yield from self.pack(child, f"{name}/{child_name}", depth + 1)
-            finally:
-                os.close(child)
 
 
 def _names(directory: int) -> list[str]:
-    readable = os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=directory)
-    try:
+    with closing_descriptor(os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=directory)) as readable:
         return sorted(os.listdir(readable))
-    finally:
-        os.close(readable)
 
 
 def tar_entry(item: int, status: os.stat_result, name: str) -> tarfile.TarInfo:
@@ -88,8 +84,7 @@ def tar_entry(item: int, status: os.stat_result, name: str) -> tarfile.TarInfo:
 
 
 def _regular(item: int, entry: tarfile.TarInfo) -> Iterator[bytes]:
-    file = os.open(f"/proc/self/fd/{item}", os.O_RDONLY | os.O_CLOEXEC)
-    try:
+    with closing_descriptor(os.open(f"/proc/self/fd/{item}", os.O_RDONLY | os.O_CLOEXEC)) as file:
         if _CAPABILITY in os.listxattr(file):
             value = os.getxattr(file, _CAPABILITY).decode("utf-8", "surrogateescape")
             entry.pax_headers = {f"SCHILY.xattr.{_CAPABILITY}": value}
@@ -102,8 +97,6 @@ def _regular(item: int, entry: tarfile.TarInfo) -> Iterator[bytes]:
             remaining -= len(data)
             yield data
         yield bytes(-entry.size % tarfile.BLOCKSIZE)
-    finally:
-        os.close(file)
 
 
 def _header(entry: tarfile.TarInfo) -> bytes:

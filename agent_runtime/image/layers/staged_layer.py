@@ -13,8 +13,9 @@ from pyswarm.agent_runtime.image.layers.inherit import inherit
 from pyswarm.agent_runtime.image.layers.replaced_files import ReplacedFiles
 from pyswarm.agent_runtime.image.layers.tar_reader import TeeReader
 from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter, rebuild_recipe
-from pyswarm.agent_runtime.kernel.syscalls import syncfs
-from pyswarm.agent_runtime.kernel.trees import directory_descriptor, remove_partial
+from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno, syncfs
+from pyswarm.agent_runtime.kernel.trees import remove_partial
 
 if TYPE_CHECKING:
     from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
@@ -108,12 +109,9 @@ class StagedLayer:
         self._rename_into_place(chains[-1])
 
     def _rename_into_place(self, chain_id: str) -> None:
-        try:
+        # A load that runs concurrently with a pull may have stored it first.
+        with suppress_errno(errno.EEXIST, errno.ENOTEMPTY):
             self._staging.rename(self._store.path(chain_id))
-        except OSError as error:
-            # A load that runs concurrently with a pull may have stored it first.
-            if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
-                raise
 
     def erase(self) -> None:
         """Remove whatever was not committed."""

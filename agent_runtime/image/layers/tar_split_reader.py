@@ -12,6 +12,7 @@ import zstandard
 
 from pyswarm.agent_runtime.image.layers.tar_split import RECORD, damaged
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 
 CHUNK_BYTES = 1 << 20
@@ -46,8 +47,7 @@ def records(recipe: IO[bytes]) -> Iterator[tuple[bytes, str, int, int]]:
 
 def read_extent(layer: int, name: str, offset: int, size: int) -> Iterator[bytes]:
     """Raises OSError, EOFError."""
-    file = open_file(layer, name)
-    try:
+    with closing_descriptor(open_file(layer, name)) as file:
         while size:
             data = os.pread(file, min(size, CHUNK_BYTES), offset)
             if not data:
@@ -55,8 +55,6 @@ def read_extent(layer: int, name: str, offset: int, size: int) -> Iterator[bytes
             yield data
             offset += len(data)
             size -= len(data)
-    finally:
-        os.close(file)
 
 
 def open_file(layer: int, name: str) -> int:

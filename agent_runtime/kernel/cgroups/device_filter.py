@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel.cgroups.limits import DEVICES_ALLOWED
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import syscall
 
 _INSTRUCTION = struct.Struct("=BBhi")
@@ -106,12 +107,9 @@ def attach(cgroup: Path, rules: Sequence[Rule]) -> None:
     try:
         existing = _attached(directory)
         if len(existing) == 1:
-            old = _bpf(_PROG_GET_FD_BY_ID, struct.pack("=III", existing[0], 0, 0))
-            try:
+            with closing_descriptor(_bpf(_PROG_GET_FD_BY_ID, struct.pack("=III", existing[0], 0, 0))) as old:
                 flags = _ALLOW_MULTI | _REPLACE
                 _bpf(_PROG_ATTACH, struct.pack("=IIIII", directory, program, _CGROUP_DEVICE, flags, old))
-            finally:
-                os.close(old)
         else:
             _bpf(_PROG_ATTACH, struct.pack("=IIIII", directory, program, _CGROUP_DEVICE, _ALLOW_MULTI, 0))
     finally:

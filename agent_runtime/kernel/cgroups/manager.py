@@ -35,6 +35,7 @@ from pyswarm.agent_runtime.kernel.cgroups.limits import (
 )
 from pyswarm.agent_runtime.kernel.cgroups.view import inherit_cpus
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 from pyswarm.proto.errors import FailedPrecondition
 
 _REMOVE_SECONDS = 5.0
@@ -139,13 +140,10 @@ class Cgroups:
 
     def _restrict_devices(self, directory: Path) -> None:
         """Restrict the parent to the default devices. Children inherit the rules, which saves writing them for each."""
-        try:
+        # EINVAL: it has children from an older version. Until they are gone, rules are written per container.
+        with suppress_errno(errno.EINVAL):
             for setting in DEFAULT_DEVICE_SETTINGS:
                 small_files.write_kernel_file(directory / setting.file, setting.value.encode())
-        except OSError as error:
-            if error.errno != errno.EINVAL:
-                raise
-            # The parent has children from an older version. Until they are gone, rules are written per container.
 
     @cached_property
     def _inherits_devices(self) -> bool:
@@ -274,11 +272,8 @@ class Cgroups:
         """Return the pids in the container's cgroup, as our pid namespace sees them."""
         pids: set[int] = set()
         for directory in self._directories(name):
-            try:
+            with suppress_errno(errno.ENOENT, errno.ENODEV):
                 pids.update(int(line) for line in small_files.read(directory / "cgroup.procs").split())
-            except OSError as error:
-                if error.errno not in (errno.ENOENT, errno.ENODEV):
-                    raise
         return pids - {0}
 
     def oom_file(self, name: str) -> Path:
@@ -298,12 +293,9 @@ class Cgroups:
     def oom_kills(self, name: str) -> int:
         """Return how often the kernel killed a process of the container for its memory limit; 0 if it is gone."""
         parent, file = self._oom_file
-        try:
+        with suppress_errno(errno.ENOENT, errno.ENODEV):
             return counter(small_files.read(f"{parent}{self.from_parent(name)}/{file}"), b"oom_kill")
-        except OSError as error:
-            if error.errno in (errno.ENOENT, errno.ENODEV):
-                return 0
-            raise
+        return 0
 
     def notify_of_oom(self, name: str) -> int:
         """Return an eventfd that cgroup v1 signals when the container runs out of memory or its cgroup is removed. The
@@ -349,12 +341,9 @@ class Cgroups:
             path = self.layout.unified / self.path_of(name) / "cgroup.freeze"
         else:
             path = self.layout.v1["freezer"] / self.path_of(name) / "freezer.self_freezing"
-        try:
+        with suppress_errno(errno.ENOENT, errno.ENODEV):
             return path.read_text().strip() == "1"
-        except OSError as error:
-            if error.errno in (errno.ENOENT, errno.ENODEV):
-                return False
-            raise
+        return False
 
     def remove(self, name: str) -> None:
         """Remove the container's cgroup and its descendants. Its processes must be dead or dying.
@@ -374,11 +363,8 @@ class Cgroups:
             if self.layout.blkio is not None:
                 empty.append(self.layout.blkio / self.parent)
             for directory in empty:
-                try:
+                with suppress_errno(errno.ENOENT, errno.EBUSY, errno.ENOTEMPTY):
                     directory.rmdir()
-                except OSError as error:
-                    if error.errno not in (errno.ENOENT, errno.EBUSY, errno.ENOTEMPTY):
-                        raise
             self.paths.forget(name)
 
     def try_remove(self, name: str) -> bool:

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import btrfs
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.agent_runtime.pool.replication.catalog import SnapshotCatalog, new_snapshot_path, snapshot_path
@@ -102,8 +103,7 @@ def _spawn(command: str, arguments: Sequence[str | Path], fifo_path: str, output
     if (program := shutil.which("btrfs")) is None:
         raise FailedPrecondition("btrfs-progs is not installed", remedy="Install it: `apt install btrfs-progs`.")
     fifo_fd, mode = (1, os.O_WRONLY) if command == "send" else (0, os.O_RDONLY)
-    fifo = os.open(fifo_path, mode | os.O_NONBLOCK | os.O_NOFOLLOW)
-    try:
+    with closing_descriptor(os.open(fifo_path, mode | os.O_NONBLOCK | os.O_NOFOLLOW)) as fifo:
         if not stat.S_ISFIFO(os.fstat(fifo).st_mode):
             raise InvalidArgument(f"{fifo_path} is not a FIFO", remedy="Report this as a bug in pyswarm.")
         os.set_blocking(fifo, True)
@@ -112,8 +112,6 @@ def _spawn(command: str, arguments: Sequence[str | Path], fifo_path: str, output
         return os.posix_spawn(
             program, argv, {}, file_actions=streams, setsid=True, setsigmask=[], setsigdef=[signal.SIGPIPE]
         )
-    finally:
-        os.close(fifo)
 
 
 def _describe_root(directory: Path) -> pb.SnapshotRoot:

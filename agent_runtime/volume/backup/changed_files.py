@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from pyswarm.agent_runtime.kernel import btrfs, numbers
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directory_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2, statfs_kind, syncfs
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_descriptor
 from pyswarm.common.clock import SYSTEM_CLOCK, wall_offset
 from pyswarm.common.log import get_logger
 

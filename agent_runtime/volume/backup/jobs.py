@@ -13,8 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
+from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import syncfs
-from pyswarm.agent_runtime.kernel.trees import directory_descriptor
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.agent_runtime.pool.snapshots import FreezeFactory, Snapshotter
@@ -26,7 +26,7 @@ from pyswarm.agent_runtime.volume.copies.store import VolumeCopies, disk_errors
 from pyswarm.agent_runtime.volume.freeze import Freeze
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.backup.listed_backup import listed_backup
-from pyswarm.common.exception_groups import first_error
+from pyswarm.common.dedicated_task import unwrapping_task_group
 from pyswarm.common.log import get_logger
 from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.commands import BackupPass
@@ -231,17 +231,14 @@ async def _restore_and_flush(restic: Restic, backup_id: str, directory: Path) ->
 
     A flush is never cancelled when restic succeeds: the final sync would not report its write error again.
     """
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            with directory_descriptor(directory) as descriptor:
-                restore = tasks.create_task(restic.restore(backup_id, directory))
-                while True:
-                    await asyncio.wait([restore], timeout=_FLUSH_SECONDS)
-                    if restore.done():
-                        break
-                    await run_to_completion(partial(syncfs, descriptor), takes_long=True)
-    except ExceptionGroup as errors:
-        raise first_error(errors) from None
+    async with unwrapping_task_group() as tasks:
+        with directory_descriptor(directory) as descriptor:
+            restore = tasks.create_task(restic.restore(backup_id, directory))
+            while True:
+                await asyncio.wait([restore], timeout=_FLUSH_SECONDS)
+                if restore.done():
+                    break
+                await run_to_completion(partial(syncfs, descriptor), takes_long=True)
 
 
 async def _save_drafts(
@@ -281,11 +278,8 @@ async def _map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterab
         async with slots:
             return await function(item)
 
-    try:
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(call(item)) for item in items]
-    except ExceptionGroup as errors:
-        raise first_error(errors) from None
+    async with unwrapping_task_group() as group:
+        tasks = [group.create_task(call(item)) for item in items]
     return [task.result() for task in tasks]
 
 

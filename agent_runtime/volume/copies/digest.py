@@ -14,6 +14,9 @@ from concurrent.futures import CancelledError
 from hashlib import sha256
 from pathlib import Path
 
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
+
 _BLOCK_BYTES = 128 * 1024
 _ZEROS = bytes(_BLOCK_BYTES)
 _SELINUX_XATTR = "security.selinux"
@@ -77,19 +80,15 @@ def _describe(path: bytes, status: os.stat_result, cancelled: threading.Event) -
 
 
 def _attribute_names(path: bytes) -> list[bytes]:
-    try:
+    with suppress_errno(errno.EOPNOTSUPP):
         return sorted(os.fsencode(name) for name in os.listxattr(path, follow_symlinks=False) if name != _SELINUX_XATTR)
-    except OSError as error:
-        if error.errno != errno.EOPNOTSUPP:
-            raise
-        return []
+    return []
 
 
 def _content_digest(path: bytes, size: int, cancelled: threading.Event) -> bytes:
     """Hash each aligned block that is not all zeros, with its offset."""
     digest, offset = sha256(), 0
-    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
-    try:
+    with closing_descriptor(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)) as descriptor:
         while offset < size and (data_offset := _next_data(descriptor, offset)) is not None:
             if cancelled.is_set():
                 raise CancelledError
@@ -99,15 +98,10 @@ def _content_digest(path: bytes, size: int, cancelled: threading.Event) -> bytes
                 digest.update(b"%d:" % offset)
                 digest.update(block)
             offset += _BLOCK_BYTES
-    finally:
-        os.close(descriptor)
     return digest.digest()
 
 
 def _next_data(descriptor: int, offset: int) -> int | None:
-    try:
+    with suppress_errno(errno.ENXIO):
         return os.lseek(descriptor, offset, os.SEEK_DATA)
-    except OSError as error:
-        if error.errno != errno.ENXIO:
-            raise
-        return None
+    return None

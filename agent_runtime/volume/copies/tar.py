@@ -11,9 +11,9 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.submounts import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel.syscalls import mount, syscall
-from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.descriptors import wait_until_ready
 from pyswarm.proto.errors import FailedPrecondition
@@ -82,10 +82,8 @@ async def _running(spawn: Callable[[int, int], int], *, is_input: bool) -> Async
         finally:
             os.close(child_end)
         try:
-            try:
+            with closing_descriptor(parent_end):
                 yield parent_end
-            finally:
-                os.close(parent_end)
             with open(os.pidfd_open(pid), "rb", buffering=0) as pidfd:  # noqa: ASYNC230
                 await wait_until_ready(pidfd.fileno(), to_write=False)
         finally:
