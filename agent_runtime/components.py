@@ -15,12 +15,12 @@ from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
 from pyswarm.agent_runtime.container.containers import Containers
 from pyswarm.agent_runtime.container.events import Events
 from pyswarm.agent_runtime.container.exits import ExitHandler
-from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.locks import ContainerLocks
 from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
+from pyswarm.agent_runtime.container.mounts.seeds import VolumeSeeder
 from pyswarm.agent_runtime.container.oom_watch import OomWatch
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.recovery import discover
@@ -30,6 +30,7 @@ from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
 from pyswarm.agent_runtime.container.stopping import ContainerStopper
 from pyswarm.agent_runtime.container.update import ContainerUpdater
+from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel import mounts, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout
@@ -184,6 +185,7 @@ async def assemble(
         launcher=launcher,
         preparer=preparer,
         images=images,
+        seeder=VolumeSeeder(volumes, images, inventory, scratch=state.root),
         eraser=eraser,
         persistent_volumes=persistent_volumes,
         clock=SYSTEM_CLOCK,

@@ -7,9 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.agent_runtime.bundle.etc_files import LINKS, NAMES
-from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
+from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.trees import tree_bytes
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
@@ -19,10 +18,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class Disk:
-    def __init__(
-        self, images: ImageStore, inventory: Inventory, volumes: NodeVolumes, image_gc: ImageGcMonitor | None
-    ) -> None:
-        self.image_gc = image_gc
+    def __init__(self, images: ImageStore, inventory: Inventory, volumes: NodeVolumes) -> None:
         self._images = images
         self._inventory = inventory
         self._volumes = volumes

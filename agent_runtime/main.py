@@ -18,11 +18,10 @@ import uvloop
 
 from pyswarm.agent_runtime.builder.servicer import BuilderService
 from pyswarm.agent_runtime.components import RuntimeComponents, assemble
-from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
 from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
-from pyswarm.agent_runtime.image.store import ImageStore as RegistryImages
+from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.service import RuntimeService
 from pyswarm.agent_runtime.shutdown import stop_all_containers
@@ -63,7 +62,7 @@ def main() -> None:
                 remedy="Run it as root; for rootless containers, use `pyswarm-oci`.",
             )
         config = load_startup_settings(paths, component="runtime")
-        images = partial(_registry_images, paths, config)
+        images = partial(_open_images, paths, config)
         if arguments.end_containers is None:
             run(serve(paths, config, images))
         else:
@@ -74,14 +73,14 @@ def main() -> None:
         sys.exit(f"pyswarm-runtime: {failure}")
 
 
-def _registry_images(paths: NodePaths, config: NodeSettings) -> ImageStore:
+def _open_images(paths: NodePaths, config: NodeSettings) -> ImageStore:
     settings = RegistrySettings(
         insecure=config.insecure_registries,
         certificates=paths.registry_certificates,
         logins=paths.registry_logins,
         mirrors=config.registry_mirrors,
     )
-    return RegistryImages(paths.runtime, settings)
+    return ImageStore(paths.runtime, settings)
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:
@@ -101,17 +100,14 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         parts = await assemble(paths, config, open_images, tasks)
         inventory, cgroups = parts.inventory, parts.cgroups
         await parts.protection.enforce(parts.spawner.pid)
-        image_gc = None
-        services: list[AddServicer] = []
-        if isinstance(parts.images, RegistryImages):
-            image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
-            exchange = ExchangeService(parts.images.exchange, serves=config.images_peers)
-            services.append(partial(add_LayerExchangeServicer_to_server, exchange))
+        image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
+        exchange = ExchangeService(parts.images.exchange, serves=config.images_peers)
         service = RuntimeService(parts, image_gc, tasks)
-        builder = BuilderService(paths.runtime / "build", config, parts, tasks)
-        services += [
+        builder = BuilderService(parts, tasks)
+        services: list[AddServicer] = [
             partial(add_RuntimeServicer_to_server, service),
             partial(add_BuilderServicer_to_server, builder),
+            partial(add_LayerExchangeServicer_to_server, exchange),
             lazy_service(volume_jobs_pb2, "VolumeData", partial(_volume_data_service, parts)),
         ]
         server = await serve_unix(paths.runtime_socket, services)
@@ -120,7 +116,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         gc.collect()
         gc.freeze()
         heap_trimmer = tasks.create_task(trim_heap_when_idle(), name="memory")
-        monitors = [tasks.create_task(image_gc.run(), name="image-gc")] if image_gc else []
+        monitors = [tasks.create_task(image_gc.run(), name="image-gc")]
         monitors.append(tasks.create_task(parts.protection.run(lambda: parts.spawner.pid), name="protection"))
         if parts.pool_mounts.has_pool():
             parts.pool_mounts.pool.start_monitors()

@@ -33,7 +33,7 @@ from pyswarm.proto.version import VERSION
 class RuntimeService(rpc.RuntimeServicer):
     """Images and containers of this node; `tasks` owns the pulls in progress."""
 
-    def __init__(self, parts: RuntimeComponents, image_gc: ImageGcMonitor | None, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, parts: RuntimeComponents, image_gc: ImageGcMonitor, tasks: asyncio.TaskGroup) -> None:
         self._parts = parts
         self._inventory = parts.inventory
         self._images = parts.images
@@ -46,7 +46,8 @@ class RuntimeService(rpc.RuntimeServicer):
         self._files = FileCopier(parts.locks, parts.preparer, parts.mounted)
         self._statistics = StatsCollector(parts.inventory, parts.cgroups, SYSTEM_CLOCK)
         self._volumes = NodeVolumes(parts.volumes, Plugins(str(parts.paths.volumes)), parts.inventory, parts.host)
-        self._disk = Disk(parts.images, parts.inventory, self._volumes, image_gc)
+        self._disk = Disk(parts.images, parts.inventory, self._volumes)
+        self._image_gc = image_gc
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
         return pb.RuntimeVersion(
@@ -265,8 +266,8 @@ class RuntimeService(rpc.RuntimeServicer):
 
     async def GetDiskUsage(self, request: pb.GetDiskUsageRequest, context: Any) -> pb.DiskUsage:
         usage = await self._disk.usage(containers_only=request.containers_only, ids=request.ids)
-        if request.with_leaving and self._disk.image_gc is not None:
-            usage.leaving.CopyFrom(await self._disk.image_gc.forecast())
+        if request.with_leaving:
+            usage.leaving.CopyFrom(await self._image_gc.forecast())
         return usage
 
     async def TopContainer(self, request: pb.ContainerId, context: Any) -> pb.TopContainerResponse:

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable
 
 from pyswarm.agent_runtime.components import RuntimeComponents, assemble
-from pyswarm.agent_runtime.container.images import ImageStore
+from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.node_record import read_node_record

@@ -26,7 +26,6 @@ from pyswarm.agent_runtime.builder.plan.image_config import (
 from pyswarm.agent_runtime.builder.plan.stages import LAYERS_MAX
 from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.container.record import ContainerRecord, Phase
-from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.image.catalogue import LocalImage
 from pyswarm.agent_runtime.image.config import normalised_settings
 from pyswarm.agent_runtime.image.layers.overlay_diff import Change, ChangeKind, changes
@@ -52,7 +51,6 @@ class Committer:
     store: ImageStore
     web: HttpTransport
     parts: RuntimeComponents
-    updater: ContainerUpdater
     directories: BuildDirectories
     clock: Clock
 
@@ -129,11 +127,11 @@ class Committer:
         marker.touch()
         try:
             with suppress(FailedPrecondition):  # it has exited meanwhile
-                await self.updater.pause(record.id)
+                await self.parts.updater.pause(record.id)
             yield
         finally:
             with suppress(FailedPrecondition, NotFound):
-                await self.updater.unpause(record.id)
+                await self.parts.updater.unpause(record.id)
             marker.unlink(missing_ok=True)
 
     async def import_(self, request: pb.ImportImageInput, chunks: AsyncIterator[bytes]) -> pb.BuildResult:

@@ -16,16 +16,12 @@ from pyswarm.agent_runtime.builder.directories import BuildDirectories
 from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, memory_limit
 from pyswarm.agent_runtime.builder.session import BuildSession
 from pyswarm.agent_runtime.components import RuntimeComponents
-from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
-from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.resource_probes import sample_disks
-from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import InvalidArgument, SwarmError
-from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import build_pb2 as pb
 
 log = get_logger(__name__)
@@ -34,16 +30,8 @@ _SHUTDOWN_SECONDS = 10.0
 
 
 class BuildHandlers:
-    def __init__(
-        self,
-        directory: Path,
-        settings: NodeSettings,
-        parts: RuntimeComponents,
-        updater: ContainerUpdater,
-        tasks: asyncio.TaskGroup,
-    ) -> None:
-        store = parts.images
-        assert isinstance(store, ImageStore), "building images requires the real image store"
+    def __init__(self, directory: Path, parts: RuntimeComponents, tasks: asyncio.TaskGroup) -> None:
+        store, settings = parts.images, parts.config
         self._directory = directory
         with _disk_errors("the builder's directory", self._directory):
             directories = BuildDirectories(directory, SYSTEM_CLOCK)
@@ -51,11 +39,11 @@ class BuildHandlers:
         relayed = RelayedBuilds(
             memory_limit(settings),
             timeout_seconds=settings.builds_timeout_seconds,
-            sample_disks=partial(sample_disks, NodePaths(Path(parts.preparer.host.root)), try_writing=False),
+            sample_disks=partial(sample_disks, parts.paths, try_writing=False),
         )
         web = HttpTransport(store.registry_settings)
         self._builder = Builder(store, web, parts, directories, relayed)
-        self._committer = Committer(store, web, parts, updater, directories, SYSTEM_CLOCK)
+        self._committer = Committer(store, web, parts, directories, SYSTEM_CLOCK)
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()
 

@@ -15,7 +15,6 @@ from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.log import get_logger
-from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, runtime_pb2
@@ -29,11 +28,8 @@ log = get_logger(__name__)
 class BuilderService(build_pb2_grpc.BuilderServicer):
     """Serves the Builder RPCs. Builds run in the task group `tasks`."""
 
-    def __init__(
-        self, directory: Path, settings: NodeSettings, parts: RuntimeComponents, tasks: asyncio.TaskGroup
-    ) -> None:
-        self._directory = directory
-        self._settings = settings
+    def __init__(self, parts: RuntimeComponents, tasks: asyncio.TaskGroup) -> None:
+        self._directory = directory = parts.paths.runtime / "build"
         self._parts = parts
         self._tasks = tasks
         containers = [entry.record.id for entry in parts.inventory if BUILD_LABEL in entry.record.config.labels]
@@ -57,7 +53,7 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
     def _handlers(self) -> "BuildHandlers":
         from pyswarm.agent_runtime.builder.handlers import BuildHandlers
 
-        return BuildHandlers(self._directory, self._settings, self._parts, self._parts.updater, self._tasks)
+        return BuildHandlers(self._directory, self._parts, self._tasks)
 
     async def close(self) -> None:
         """Stop running builds while their containers can still be removed."""

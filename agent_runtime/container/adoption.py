@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from pyswarm.agent_runtime.container.changes import Paused
 from pyswarm.agent_runtime.container.entry import Entry
@@ -24,45 +25,33 @@ from pyswarm.proto.errors import SwarmError
 log = get_logger(__name__)
 
 
+@dataclass(frozen=True, kw_only=True)
 class Adoption:
     """Takes over running containers. Background work runs in `tasks`."""
 
-    def __init__(
-        self,
-        *,
-        inventory: Inventory,
-        exit_handler: ExitHandler,
-        state: StateDirectory,
-        cgroups: Cgroups,
-        launcher: Launcher,
-        spawner: SpawnerClient,
-        persistent_volumes: PersistentVolumes,
-        clock: Clock,
-        tasks: asyncio.TaskGroup,
-    ) -> None:
-        self._inventory = inventory
-        self._exit_handler = exit_handler
-        self._state = state
-        self._cgroups = cgroups
-        self._launcher = launcher
-        self._spawner = spawner
-        self._persistent_volumes = persistent_volumes
-        self._clock = clock
-        self._tasks = tasks
+    inventory: Inventory
+    exit_handler: ExitHandler
+    state: StateDirectory
+    cgroups: Cgroups
+    launcher: Launcher
+    spawner: SpawnerClient
+    persistent_volumes: PersistentVolumes
+    clock: Clock
+    tasks: asyncio.TaskGroup
 
     def adopt(self, discoveries: Iterable[RecoveredContainer]) -> None:
         """Adopt the previous daemon's containers. Call once, after the spawner is connected."""
         for discovery in discoveries:
             entry = Entry(
-                self._persistent_volumes.with_mount_details(discovery.record),
-                self._state.path(discovery.record.id),
-                self._tasks,
+                self.persistent_volumes.with_mount_details(discovery.record),
+                self.state.path(discovery.record.id),
+                self.tasks,
             )
-            self._inventory.adopt(entry)
+            self.inventory.adopt(entry)
             self._thaw_after_backup(entry)
             self._take_over(entry, discovery)
-        for container_id in self._spawner.owned - {e.record.id for e in self._inventory if not e.cleaned.is_set()}:
-            self._exit_handler.release(container_id)
+        for container_id in self.spawner.owned - {e.record.id for e in self.inventory if not e.cleaned.is_set()}:
+            self.exit_handler.release(container_id)
         self._sweep_cgroups()
 
     def _thaw_after_backup(self, entry: Entry) -> None:
@@ -71,7 +60,7 @@ class Adoption:
             return
         try:
             with suppress(FileNotFoundError):  # the container has exited
-                self._cgroups.freeze(entry.record.id, frozen=False)
+                self.cgroups.freeze(entry.record.id, frozen=False)
             entry.freeze_marker.unlink()
         except OSError as error:
             log.error("failed to thaw a container after an interrupted backup", container=entry.record.id, error=error)
@@ -83,25 +72,25 @@ class Adoption:
                 entry.close()
             return
         if discovery.record.config.tty:
-            entry.terminal_recovery = self._tasks.create_task(self._reclaim_terminal(entry))
+            entry.terminal_recovery = self.tasks.create_task(self._reclaim_terminal(entry))
         else:
-            entry.open_output(self._clock)
+            entry.open_output(self.clock)
         if discovery.state is RecoveredState.LOST:
             entry.close_output()
-            outcome = ContainerOutcome(LOST_EXIT_CODE, self._clock.now(), error=discovery.reason)
-            self._exit_handler.finish_without_cleanup(entry, outcome)
+            outcome = ContainerOutcome(LOST_EXIT_CODE, self.clock.now(), error=discovery.reason)
+            self.exit_handler.finish_without_cleanup(entry, outcome)
         elif discovery.state is RecoveredState.ENDED:
-            self._exit_handler.on_exit(discovery.record.id, None)
+            self.exit_handler.on_exit(discovery.record.id, None)
         else:
             entry.pidfd = discovery.pidfd
-            if self._cgroups.is_frozen(discovery.record.id):
-                self._inventory.apply(entry, Paused())
-            self._exit_handler.follow_up(entry, Action.WATCH)
+            if self.cgroups.is_frozen(discovery.record.id):
+                self.inventory.apply(entry, Paused())
+            self.exit_handler.follow_up(entry, Action.WATCH)
 
     async def _reclaim_terminal(self, entry: Entry) -> None:
         """Resume reading from the terminal that the spawner has held open."""
         try:
-            terminal = await self._spawner.terminal(entry.record.id)
+            terminal = await self.spawner.terminal(entry.record.id)
         except SwarmError as error:
             log.warning("failed to recover a container's terminal", container=entry.record.id, error=error)
             return
@@ -110,38 +99,38 @@ class Adoption:
         if entry.record.outcome is not None:
             os.close(terminal)
             return
-        entry.open_output(self._clock, terminal)
+        entry.open_output(self.clock, terminal)
 
     def _sweep_cgroups(self) -> None:
         """Remove the cgroups of containers that are not running, left by an interrupted start or removal."""
-        for name in self._cgroups.names():
-            entry = self._inventory.find(name)
+        for name in self.cgroups.names():
+            entry = self.inventory.find(name)
             if entry is None or not entry.record.is_alive:
                 log.info("removing a left-over cgroup", container=name)
                 try:
-                    self._cgroups.kill(name)
-                    self._cgroups.remove(name)
+                    self.cgroups.kill(name)
+                    self.cgroups.remove(name)
                 except OSError as error:
                     # A process stuck in the kernel must not prevent the daemon from serving the other containers.
                     log.error("cannot remove a left-over cgroup", container=name, error=error)
 
     def on_spawner_lost(self) -> None:
         """The spawner died: watch its containers directly, and start a new spawner for future ones."""
-        for entry in self._inventory:
+        for entry in self.inventory:
             if entry.record.phase in (Phase.RUNNING, Phase.PAUSED):
-                self._exit_handler.watch_orphan(entry)
+                self.exit_handler.watch_orphan(entry)
             elif entry.held is not None:
-                self._tasks.create_task(self._discard_held_locked(entry))
-        self._tasks.create_task(self._reconnect())
+                self.tasks.create_task(self._discard_held_locked(entry))
+        self.tasks.create_task(self._reconnect())
 
     async def _discard_held_locked(self, entry: Entry) -> None:
         """The held child died with the spawner; a start will create a new one."""
         async with entry.lock:
-            await self._launcher.discard_held(entry)
+            await self.launcher.discard_held(entry)
 
     async def _reconnect(self) -> None:
         try:
-            await self._spawner.connect()
+            await self.spawner.connect()
         except (SwarmError, OSError) as error:
             log.error(
                 "failed to start the container monitor (spawner); retrying at the next container start", error=error

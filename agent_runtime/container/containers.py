@@ -5,11 +5,11 @@ which operation is allowed in which phase.
 """
 
 import asyncio
+from dataclasses import dataclass
 
 from pyswarm.agent_runtime.container.changes import Started
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.exits import ExitHandler
-from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory, not_found
 from pyswarm.agent_runtime.container.launch import CannotStart, Launcher
 from pyswarm.agent_runtime.container.lifecycle import Action, Request, action_for
@@ -31,6 +31,7 @@ from pyswarm.agent_runtime.container.record import (
 from pyswarm.agent_runtime.container.removal import BackgroundEraser
 from pyswarm.agent_runtime.container.runs import transitions
 from pyswarm.agent_runtime.container.stopping import ContainerStopper
+from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.common.clock import Clock
@@ -43,39 +44,23 @@ _START_FAILED_EXIT_CODE = 128
 """Docker's exit code for a start that failed before the program was looked up."""
 
 
+@dataclass(frozen=True, kw_only=True)
 class Containers:
     """Container lifecycle operations. Background work runs in `tasks`, which must outlive every call."""
 
-    def __init__(
-        self,
-        *,
-        inventory: Inventory,
-        locks: ContainerLocks,
-        stopping: ContainerStopper,
-        exit_handler: ExitHandler,
-        launcher: Launcher,
-        preparer: Preparer,
-        images: ImageStore,
-        eraser: BackgroundEraser,
-        persistent_volumes: PersistentVolumes,
-        clock: Clock,
-        tasks: asyncio.TaskGroup,
-        default_log_driver: LogDriver | None = None,
-    ) -> None:
-        self._inventory = inventory
-        self._locks = locks
-        self._stopper = stopping
-        self._exit_handler = exit_handler
-        self._launcher = launcher
-        self._spec_of = preparer.spec_of
-        self._state = preparer.state
-        self._images = images
-        self._seeder = VolumeSeeder(preparer.volumes, images, inventory, scratch=preparer.state.root)
-        self._eraser = eraser
-        self._persistent_volumes = persistent_volumes
-        self._clock = clock
-        self._tasks = tasks
-        self._default_log_driver = default_log_driver or LogDriver()
+    inventory: Inventory
+    locks: ContainerLocks
+    stopping: ContainerStopper
+    exit_handler: ExitHandler
+    launcher: Launcher
+    preparer: Preparer
+    images: ImageStore
+    seeder: VolumeSeeder
+    eraser: BackgroundEraser
+    persistent_volumes: PersistentVolumes
+    clock: Clock
+    tasks: asyncio.TaskGroup
+    default_log_driver: LogDriver
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
         """Create a container and its process, which waits to be started. If the container already exists with the same
@@ -85,26 +70,26 @@ class Containers:
         if (existing := self._existing(container_id, config)) is not None:
             return existing.record.to_message()
         if config.restartable:
-            return await self._locks.run_shielded(self._create_restartable(container_id, config))
+            return await self.locks.run_shielded(self._create_restartable(container_id, config))
         entry = await self._create(container_id, config)
-        return await self._locks.run_shielded(self._hold_locked(entry))
+        return await self.locks.run_shielded(self._hold_locked(entry))
 
     async def _create_restartable(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
         entry = await self._create(container_id, config)
         entry.spec = None  # each start gets a new network namespace
         async with entry.lock:
-            self._inventory.check_present(entry)
-            await self._persistent_volumes.fill(entry.record)
+            self.inventory.check_present(entry)
+            await self.persistent_volumes.fill(entry.record)
             try:
                 if not config.volatile:
-                    await asyncio.to_thread(self._state.sync, container_id)
+                    await asyncio.to_thread(self.preparer.state.sync, container_id)
                 return entry.record.to_message()
             except OSError as error:
                 failure = error
         await self._remove_locked(entry, Request.REMOVE_BY_FORCE, with_volumes=True)
         raise FailedPrecondition(
             f"failed to write container {container_id} to this node's disk: {failure.strerror}",
-            remedy=f"Free disk space, or repair the disk: `df -h {self._state.root}`.",
+            remedy=f"Free disk space, or repair the disk: `df -h {self.preparer.state.root}`.",
         ) from failure
 
     async def run(self, container_id: str, config: pb.ContainerConfig, *, remove: bool) -> pb.Container:
@@ -117,7 +102,7 @@ class Containers:
         entry = self._existing(container_id, config) or await self._create(container_id, config)
         entry.remove_on_exit = remove
         try:
-            return (await self._locks.run_shielded(self._run_to_exit(entry))).to_message()
+            return (await self.locks.run_shielded(self._run_to_exit(entry))).to_message()
         finally:
             entry.remove_on_exit = False
 
@@ -128,47 +113,49 @@ class Containers:
             await entry.ended.wait()
             return entry.record
         finally:
-            exists = self._inventory.find(entry.record.id) is entry
+            exists = self.inventory.find(entry.record.id) is entry
             if entry.remove_on_exit and entry.record.last_run is not None and not entry.record.is_alive and exists:
                 await self._remove_locked(entry, Request.REMOVE, erase_later=True, with_volumes=True)
 
     async def _create(self, container_id: str, config: pb.ContainerConfig) -> Entry:
-        merged = with_default_log_driver(config, self._default_log_driver)
+        merged = with_default_log_driver(config, self.default_log_driver)
         is_config_modified = merged is not config or config.restartable or config.keeps_volumes or config.volumes_from
-        await self._seeder.seed(config.mounts)
+        await self.seeder.seed(config.mounts)
         mounted_images = {mount.source: await self._mounted(mount.source) for mount in config.mounts if mount.is_image}
-        image = await self._images.resolve(config.image)
-        self._inventory.recently_used_images.add(image.id)
+        image = await self.images.resolve(config.image)
+        self.inventory.recently_used_images.add(image.id)
         created = Created(
-            created_at=self._clock.now(),
+            created_at=self.clock.now(),
             image_id=image.id,
             layers=tuple(str(layer) for layer in image.layers),
             image=dict(image.config.get("config") or {}),
             request=fingerprint(config) if is_config_modified else "",
             mounted_images=mounted_images,
         )
-        record = self._persistent_volumes.with_resolved_mounts(ContainerRecord(container_id, merged, created))
-        spec = self._spec_of(container_id, record.config, created.image)
+        record = self.persistent_volumes.with_resolved_mounts(ContainerRecord(container_id, merged, created))
+        spec = self.preparer.spec_of(container_id, record.config, created.image)
         if config.stop_signal:
             parse_signal(config.stop_signal)
         settings_of(merged)
-        await self._persistent_volumes.make(record)
+        await self.persistent_volumes.make(record)
         # Another caller may have created it while the image was resolved. There is no await from here on.
         if (existing := self._existing(container_id, config)) is not None:
             return existing
-        self._state.create(record)
-        entry = Entry(self._persistent_volumes.with_mount_details(record), self._state.path(container_id), self._tasks)
+        self.preparer.state.create(record)
+        entry = Entry(
+            self.persistent_volumes.with_mount_details(record), self.preparer.state.path(container_id), self.tasks
+        )
         entry.spec = spec
-        self._inventory.add(entry)
+        self.inventory.add(entry)
         return entry
 
     async def _mounted(self, reference: str) -> MountedImage:
-        image = await self._images.resolve(reference)
-        self._inventory.recently_used_images.add(image.id)
+        image = await self.images.resolve(reference)
+        self.inventory.recently_used_images.add(image.id)
         return MountedImage(image.id, tuple(map(str, image.layers)))
 
     def _existing(self, container_id: str, config: pb.ContainerConfig) -> Entry | None:
-        entry = self._inventory.find(container_id)
+        entry = self.inventory.find(container_id)
         if entry is not None and not entry.record.matches_request(config):
             raise AlreadyExists(
                 f"container {container_id} already exists with a different configuration",
@@ -178,9 +165,9 @@ class Containers:
 
     async def _hold_locked(self, entry: Entry) -> pb.Container:
         async with entry.lock:
-            self._inventory.check_present(entry)
+            self.inventory.check_present(entry)
             if entry.record.state == pb.CREATED and entry.held is None:
-                await self._launcher.hold(entry)
+                await self.launcher.hold(entry)
             return entry.record.to_message()
 
     async def start(self, container_id: str, network: pb.StartContainerInRequest | None = None) -> pb.Container:
@@ -190,21 +177,21 @@ class Containers:
         as FailedPrecondition. A restartable one stays created instead. It may also be started after it has stopped, and
         with a different `network`.
         """
-        entry = self._inventory.entry(container_id)
+        entry = self.inventory.entry(container_id)
         if network is not None and not entry.record.config.restartable:
             raise FailedPrecondition(
                 f"container {container_id} cannot change its network after creation",
                 remedy="Start it without a network.",
             )
-        await self._locks.wait_for_thaw(entry)  # not shielded: a caller that gives up has started nothing
-        return (await self._locks.run_shielded(self._start_locked(entry, network))).to_message()
+        await self.locks.wait_for_thaw(entry)  # not shielded: a caller that gives up has started nothing
+        return (await self.locks.run_shielded(self._start_locked(entry, network))).to_message()
 
     async def _start_locked(self, entry: Entry, network: pb.StartContainerInRequest | None = None) -> ContainerRecord:
-        async with self._locks.locked_for_start(entry):
-            self._inventory.check_present(entry)
+        async with self.locks.locked_for_start(entry):
+            self.inventory.check_present(entry)
             if action_for(entry.record, Request.START) is Action.LAUNCH:
                 if entry.record.config.restartable:
-                    await transitions.prepare_next_run(self._inventory, entry, network)
+                    await transitions.prepare_next_run(self.inventory, entry, network)
                 await self._start(entry, has_health_check=network is not None and network.has_health_check)
             return entry.record
 
@@ -212,16 +199,16 @@ class Containers:
         is_restartable = entry.record.config.restartable
         entry.is_starting = True
         try:
-            started = await self._launcher.start(entry)
+            started = await self.launcher.start(entry)
         except CannotStart as error:
             entry.close_output()
-            outcome = ContainerOutcome(error.exit_code, self._clock.now(), error=error.reason)
+            outcome = ContainerOutcome(error.exit_code, self.clock.now(), error=error.reason)
             if is_restartable:
                 if entry.record.exited is not None:
-                    self._exit_handler.release(entry.record.id)
-                transitions.record_failed_start(self._inventory, entry, outcome)
+                    self.exit_handler.release(entry.record.id)
+                transitions.record_failed_start(self.inventory, entry, outcome)
             else:
-                self._exit_handler.finish_without_cleanup(entry, outcome)
+                self.exit_handler.finish_without_cleanup(entry, outcome)
             default_remedy = f"Correct {'its command' if is_restartable else _TASK_CONFIG_SOURCE} or its image."
             raise FailedPrecondition(
                 error.reason,
@@ -234,49 +221,47 @@ class Containers:
             entry.attached_clients.begin(started.process.pid)
         if entry.pidfd is None:
             entry.pidfd = open_pidfd(started.process)
-        root = self._state.root
+        root = self.preparer.state.root
         etc_directory = etc_mounts.owner_directory(root, entry.record.config) or f"{root}/{entry.record.id}"
         health = pb.ContainerHealth(status="starting") if has_health_check else None
         change = Started(started.process, started.at, etc_directory, health, entry.prepared_apparmor_profile)
-        self._exit_handler.follow_up(entry, self._inventory.apply(entry, change))
+        self.exit_handler.follow_up(entry, self.inventory.apply(entry, change))
 
     async def note_failed_start(self, container_id: str, reason: str) -> pb.Container:
         """Record a start that failed for `reason` on a restartable container that is not running."""
 
         async def fail(entry: Entry) -> None:
             if entry.record.config.restartable and action_for(entry.record, Request.START) is Action.LAUNCH:
-                await transitions.prepare_next_run(self._inventory, entry, None)
+                await transitions.prepare_next_run(self.inventory, entry, None)
                 transitions.record_failed_start(
-                    self._inventory, entry, ContainerOutcome(_START_FAILED_EXIT_CODE, self._clock.now(), error=reason)
+                    self.inventory, entry, ContainerOutcome(_START_FAILED_EXIT_CODE, self.clock.now(), error=reason)
                 )
 
-        return await self._locks.run_locked(container_id, fail)
+        return await self.locks.run_locked(container_id, fail)
 
     async def get_when_idle(self, container_id: str) -> pb.Container:
         """Return a container once the operations in progress on it have finished."""
-        async with self._locks.locked(container_id) as entry:
+        async with self.locks.locked(container_id) as entry:
             return entry.record.to_message()
 
     async def wait(self, container_id: str) -> pb.Container:
         """Wait until the container has stopped. Raises NotFound if it does not exist or is removed meanwhile."""
-        entry = self._inventory.entry(container_id)
+        entry = self.inventory.entry(container_id)
         await entry.ended.wait()
         if entry.record.outcome is None:
             raise not_found(container_id)
         return entry.record.to_message()
 
     async def rename(self, container_id: str, name: str) -> pb.Container:
-        return await self._locks.run_locked(
-            container_id, lambda entry: transitions.rename(self._inventory, entry, name)
-        )
+        return await self.locks.run_locked(container_id, lambda entry: transitions.rename(self.inventory, entry, name))
 
     def resize(self, container_id: str, size: pb.TerminalSize) -> pb.Container:
         """Resize the terminal of a running container; does nothing if it has none."""
-        entry = self._inventory.entry(container_id)
+        entry = self.inventory.entry(container_id)
         action_for(entry.record, Request.RESIZE)
         if entry.terminal is not None:
             entry.terminal.resize(size.rows, size.columns)
-        self._inventory.events.emit("resize", entry.record, height=size.rows, width=size.columns)
+        self.inventory.events.emit("resize", entry.record, height=size.rows, width=size.columns)
         return entry.record.to_message()
 
     async def remove(
@@ -288,9 +273,9 @@ class Containers:
         before its files are erased.
         """
         request = Request.REMOVE_BY_FORCE if force else Request.REMOVE
-        entry = self._inventory.entry(container_id)
+        entry = self.inventory.entry(container_id)
         erase_later |= entry.record.config.restartable and entry.record.config.volatile
-        await self._locks.run_shielded(
+        await self.locks.run_shielded(
             self._remove_locked(entry, request, erase_later=erase_later, with_volumes=with_volumes)
         )
 
@@ -298,26 +283,26 @@ class Containers:
         self, entry: Entry, request: Request, *, erase_later: bool = False, with_volumes: bool = False
     ) -> None:
         async with entry.lock:
-            self._inventory.check_present(entry)
+            self.inventory.check_present(entry)
             if action_for(entry.record, request) is Action.KILL:
-                await self._stopper.kill_all(entry)
-            await self._launcher.discard_held(entry)
+                await self.stopping.kill_all(entry)
+            await self.launcher.discard_held(entry)
             if entry.record.outcome is not None:
                 await entry.cleaned.wait()
-            leftovers = [self._state.discard(entry.record.id)]
+            leftovers = [self.preparer.state.discard(entry.record.id)]
             entry.detach_clients(None)
             entry.close()
             # Docker emits the volumes' destroy events before the container's.
-            leftovers += self._persistent_volumes.remove_anonymous(entry.record) if with_volumes else ()
-            self._inventory.drop(entry)
+            leftovers += self.persistent_volumes.remove_anonymous(entry.record) if with_volumes else ()
+            self.inventory.drop(entry)
         for discarded in leftovers:
             if erase_later:
-                await self._eraser.add(discarded)
+                await self.eraser.add(discarded)
             else:
                 await asyncio.to_thread(remove_tree, discarded)
 
     def close(self) -> None:
         """Detach from the containers, which keep running. The next daemon cleans up after any cancelled operations."""
-        self._locks.close()
-        for entry in self._inventory:
+        self.locks.close()
+        for entry in self.inventory:
             entry.abandon()

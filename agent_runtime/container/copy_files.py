@@ -8,7 +8,7 @@ import errno
 import os
 import posixpath
 import stat
-from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from tempfile import TemporaryFile
@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.container.locks import ContainerLocks
 from pyswarm.agent_runtime.container.mounts.root_view import view_of_files, view_of_process
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import ContainerRecord
+from pyswarm.agent_runtime.image.archive.save import rechunked
 from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import CopyOptions, extract
@@ -54,7 +55,8 @@ class FileCopier:
     async def read(self, request: pb.FileRequest) -> AsyncGenerator[bytes]:
         """Yield a tar archive of a file or a directory tree. Raises NotFound, FailedPrecondition."""
         async with self._root(request.id) as root:
-            with closing(_rechunk(_tar_chunks(root, request))) as chunks, _translate_errors(request.id, request.path):
+            chunks = rechunked(_tar_chunks(root, request), _CHUNK_BYTES)
+            with closing(chunks), _translate_errors(request.id, request.path):
                 while chunk := await run_to_completion(partial(next, chunks, b"")):
                     yield chunk
 
@@ -203,16 +205,6 @@ def _kernel_tree_devices(root: int) -> set[int]:
         devices.add(os.fstat(item).st_dev)
         os.close(item)
     return devices - {os.fstat(root).st_dev}
-
-
-def _rechunk(parts: Iterator[bytes]) -> Generator[bytes]:
-    buffer = bytearray()
-    for part in parts:
-        buffer += part
-        if len(buffer) >= _CHUNK_BYTES:
-            yield bytes(buffer)
-            buffer.clear()
-    yield bytes(buffer)
 
 
 def _unpack(root: int, record: ContainerRecord, request: pb.WriteFilesRequest, archive: IO[bytes]) -> None:

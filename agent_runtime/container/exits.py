@@ -6,6 +6,7 @@ does for a container that has outlived its spawner.
 
 import asyncio
 import os
+from dataclasses import dataclass
 
 from pyswarm.agent_runtime.container.changes import Ended, HasExited, OomKilled
 from pyswarm.agent_runtime.container.entry import Entry
@@ -26,50 +27,38 @@ from pyswarm.proto.errors import SwarmError
 log = get_logger(__name__)
 
 
+@dataclass(frozen=True, kw_only=True)
 class ExitHandler:
     """Finalizes containers that have exited. Background work runs in `tasks`."""
 
-    def __init__(
-        self,
-        *,
-        inventory: Inventory,
-        state: StateDirectory,
-        cgroups: Cgroups,
-        launcher: Launcher,
-        spawner: SpawnerClient,
-        exits: ExitWatch,
-        ooms: OomWatch,
-        clock: Clock,
-        tasks: asyncio.TaskGroup,
-    ) -> None:
-        self._inventory = inventory
-        self._state = state
-        self._cgroups = cgroups
-        self._launcher = launcher
-        self._spawner = spawner
-        self._exits = exits
-        self._ooms = ooms
-        self._clock = clock
-        self._tasks = tasks
+    inventory: Inventory
+    state: StateDirectory
+    cgroups: Cgroups
+    launcher: Launcher
+    spawner: SpawnerClient
+    exits: ExitWatch
+    ooms: OomWatch
+    clock: Clock
+    tasks: asyncio.TaskGroup
 
     def on_exit(self, container_id: str, ended: ExitRecord | None) -> None:
         """The spawner reports a container's exit. It has written the exit record to disk, and usually sends it too."""
         self._on_exit(container_id, Exited(ended))
 
     def _on_exit(self, container_id: str, exited: Exited) -> None:
-        entry = self._inventory.find(container_id)
+        entry = self.inventory.find(container_id)
         if entry is None or _is_from_failed_start(entry):
             self.release(container_id)
         else:
-            self.follow_up(entry, self._inventory.apply(entry, HasExited(exited)))
+            self.follow_up(entry, self.inventory.apply(entry, HasExited(exited)))
 
     def follow_up(self, entry: Entry, action: Action) -> None:
         """Carry out the state machine's action after a container has started or exited."""
         if action is Action.SETTLE:
-            self._tasks.create_task(self._finalize(entry))
+            self.tasks.create_task(self._finalize(entry))
         elif action is Action.WATCH:
-            self._ooms.watch(entry.record.id, reported=entry.record.oom_kills)
-            if entry.record.id not in self._spawner.owned:
+            self.ooms.watch(entry.record.id, reported=entry.record.oom_kills)
+            if entry.record.id not in self.spawner.owned:
                 self.watch_orphan(entry)
         elif action is Action.RELEASE:
             self.release(entry.record.id)
@@ -77,19 +66,19 @@ class ExitHandler:
     def watch_orphan(self, entry: Entry) -> None:
         """Watch for the exit of a container whose spawner is gone."""
         container_id = entry.record.id
-        if entry.pidfd is None or self._state.exit_record(container_id) is not None:
+        if entry.pidfd is None or self.state.exit_record(container_id) is not None:
             self._on_exit(container_id, Exited())
             return
         log.info("watching a container without its spawner", container=container_id, pid=entry.record.process)
-        self._exits.watch(entry.pidfd, lambda status: self._on_exit(container_id, Exited(status=status)))
+        self.exits.watch(entry.pidfd, lambda status: self._on_exit(container_id, Exited(status=status)))
 
     def release(self, container_id: str) -> None:
         """Tell the spawner to release a container's resources, without waiting for it to do so."""
-        self._tasks.create_task(self._release(container_id))
+        self.tasks.create_task(self._release(container_id))
 
     async def _release(self, container_id: str) -> None:
         try:
-            await self._spawner.release(container_id)
+            await self.spawner.release(container_id)
         except SwarmError as error:
             log.info(
                 "failed to release the container: the container monitor (spawner) has died",
@@ -101,22 +90,22 @@ class ExitHandler:
         """Save an exited container's last output, exit code and OOM kills, then remove its cgroup."""
         container_id, exited = entry.record.id, entry.record.exited
         assert exited is not None, container_id
-        record = exited.record or self._state.exit_record(container_id)
+        record = exited.record or self.state.exit_record(container_id)
         status = exited.status if record is None else record.status
         await entry.drain_output()
         entry.close_output()
-        self._ooms.forget(container_id)
-        if (kills := self._cgroups.oom_kills(container_id)) > entry.record.oom_kills:
+        self.ooms.forget(container_id)
+        if (kills := self.cgroups.oom_kills(container_id)) > entry.record.oom_kills:
             self.on_oom_kill(container_id, kills)
         outcome = ContainerOutcome(
             exit_code=LOST_EXIT_CODE if status is None else exit_code(status),
-            finished_at=record.finished_at if record else self._clock.now(),
+            finished_at=record.finished_at if record else self.clock.now(),
             oom_killed=entry.record.oom_kills > 0,
             error=_exit_error(status, record) or entry.stop_reason,
         )
         # The spawner's exit record suffices if the container is about to be removed.
         self._end(entry, outcome, write=record is None or not entry.remove_on_exit)
-        await self._launcher.discard_cgroup(container_id)
+        await self.launcher.discard_cgroup(container_id)
         await self._release(container_id)
         entry.cleaned.set()
 
@@ -128,22 +117,22 @@ class ExitHandler:
     def _end(self, entry: Entry, outcome: ContainerOutcome, *, write: bool) -> None:
         try:
             if write:
-                self._state.write_outcome(entry.record.id, outcome)
+                self.state.write_outcome(entry.record.id, outcome)
         except OSError as error:
             # The container still counts as stopped; a restarted daemon learns that from the exit record.
             log.error("failed to write the container's exit status", container=entry.record.id, error=error)
-        if self._inventory.apply(entry, Ended(outcome)) is Action.CLOSE:
+        if self.inventory.apply(entry, Ended(outcome)) is Action.CLOSE:
             entry.close()
 
     def on_oom_kill(self, container_id: str, kills: int) -> None:
         """Handle an OOM kill in a container. `kills` is the total so far."""
-        entry = self._inventory.entry(container_id)
+        entry = self.inventory.entry(container_id)
         try:
-            self._state.write_oom_kills(container_id, kills)
+            self.state.write_oom_kills(container_id, kills)
         except OSError as error:
             # The next daemon will report it again.
             log.error("failed to record an OOM kill", container=container_id, error=error)
-        self._inventory.apply(entry, OomKilled(kills))
+        self.inventory.apply(entry, OomKilled(kills))
 
 
 def _is_from_failed_start(entry: Entry) -> bool:

@@ -9,6 +9,7 @@ import stat
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from pathlib import Path
 
@@ -42,19 +43,17 @@ from pyswarm.proto.v1 import types_pb2 as types
 _compile_lock = threading.Lock()
 
 
+@dataclass(frozen=True)
 class PrivilegeSetup:
-    def __init__(
-        self, cgroups: Cgroups, state: StateDirectory, host: HostInfo, caps: ContainerCaps | None, *, has_apparmor: bool
-    ) -> None:
-        self._cgroups = cgroups
-        self._state = state
-        self._host = host
-        self._caps = caps
-        self._has_apparmor = has_apparmor
+    cgroups: Cgroups
+    state: StateDirectory
+    host: HostInfo
+    caps: ContainerCaps | None
+    has_apparmor: bool
 
     @cached_property
     def missing_features(self) -> frozenset[str]:
-        return custom.missing_features(self._cgroups)
+        return custom.missing_features(self.cgroups)
 
     def check(self, config: pb.ContainerConfig) -> None:
         """Raise InvalidArgument for a configuration that is invalid or that this host does not support."""
@@ -63,7 +62,7 @@ class PrivilegeSetup:
         self._check_tuning(from_message(config.tuning, Tuning), config.limits)
         if settings.seccomp not in ("", UNCONFINED):
             seccomp_of(settings.seccomp, (), n.ARCHITECTURE, kernel_version())
-        if settings.apparmor not in ("", UNCONFINED) and not self._has_apparmor:
+        if settings.apparmor not in ("", UNCONFINED) and not self.has_apparmor:
             raise InvalidArgument(
                 f"the AppArmor profile {settings.apparmor} cannot be applied: this node has no AppArmor",
                 remedy="Omit the profile, or boot the node with AppArmor.",
@@ -72,22 +71,22 @@ class PrivilegeSetup:
     def _check_tuning(self, tuning: Tuning, limits: types.Resources) -> None:
         raise_if_any("the container", tuning_problems(tuning, from_message(limits, Resources)))
         has_cpusets = (tuning.cpuset_cpus or tuning.cpuset_mems) and kernel_support.CPUSET not in self.missing_features
-        available = {key: custom.available(self._cgroups, key) for key in ("cpus", "mems") if has_cpusets}
+        available = {key: custom.available(self.cgroups, key) for key in ("cpus", "mems") if has_cpusets}
         tuned.check_kernel(tuning, self.missing_features, available)
-        custom.parent_for(self._cgroups, tuning.cgroup_parent)
+        custom.parent_for(self.cgroups, tuning.cgroup_parent)
 
     def make_cgroup(self, container_id: str, config: pb.ContainerConfig) -> node_devices.DeviceSet:
         """Create a container's cgroup, and return the devices that it may use. Raises SwarmError, OSError."""
         settings, tuning = from_message(config.confinement, Confinement), from_message(config.tuning, Tuning)
-        devices, limits = node_devices.find(settings, Path(self._host.root)), limits_of(config.limits)
+        devices, limits = node_devices.find(settings, Path(self.host.root)), limits_of(config.limits)
         if settings.privileged or devices.rules or tuned.needs_separate_cgroup(tuning):
-            parent = custom.parent_for(self._cgroups, tuning.cgroup_parent)
+            parent = custom.parent_for(self.cgroups, tuning.cgroup_parent)
             rules = None if settings.privileged else devices.rules
-            custom.create_separate(self._cgroups, container_id, parent, limits, rules)
-            if self._caps is not None:
-                self._caps.cap_new_container(container_id)
+            custom.create_separate(self.cgroups, container_id, parent, limits, rules)
+            if self.caps is not None:
+                self.caps.cap_new_container(container_id)
         else:
-            self._cgroups.create(container_id, limits)
+            self.cgroups.create(container_id, limits)
         self.tune(container_id, config.tuning)
         return devices
 
@@ -102,7 +101,7 @@ class PrivilegeSetup:
         tuning = kernel_support.without_unsupported(from_message(message, Tuning), self.missing_features)
         resources = tuned.resources_of(tuning, {disk.path: _block_device(disk.path) for disk in tuning.device_limits})
         files = cgroup_files.v1_files(resources), cgroup_files.v2_files(resources)
-        custom.tune(self._cgroups, container_id, *files)
+        custom.tune(self.cgroups, container_id, *files)
 
     def add_devices(self, spec: Spec, devices: node_devices.DeviceSet, rootfs: int) -> Spec:
         """Return the spec with the devices' nodes, mounts, variables and groups. Creates their symlinks in `rootfs`."""
@@ -124,7 +123,7 @@ class PrivilegeSetup:
     def open_shared(self, spec: Spec, close_later: Callable[[int], int]) -> dict[str, int]:
         """Open the namespaces and mounts shared with other containers, keyed by their `Handover` names."""
         opened = {
-            f"namespace {ns.type}": close_later(open_container_pidfd(self._state, ns.path, ns.type))
+            f"namespace {ns.type}": close_later(open_container_pidfd(self.state, ns.path, ns.type))
             for ns in spec.linux.namespaces
             if ns.path.startswith(OF_CONTAINER)
         }
@@ -135,8 +134,8 @@ class PrivilegeSetup:
 
     def own_cgroups(self, container_id: str) -> dict[str, Path]:
         """Return the directories of a container's separate cgroup, keyed by their names inside the container."""
-        path = self._cgroups.path_of(container_id)
-        return {name: root / path for name, root in self._cgroups.privileged_view.items()}
+        path = self.cgroups.path_of(container_id)
+        return {name: root / path for name, root in self.cgroups.privileged_view.items()}
 
     def filter_for(self, settings: types.Confinement, capabilities: frozenset[str]) -> bytes:
         """Return the BPF program of a container that does not use the default filter; empty if it is unconfined."""

@@ -7,11 +7,11 @@ import errno
 import hashlib
 import os
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from pyswarm.agent_runtime.image.manifest import check_digest, digest_of
+from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.rules.node_faults import node_condition_of
@@ -19,17 +19,33 @@ from pyswarm.proto.errors import DISK_FULL_REMEDY, Internal, ResourceExhausted
 from pyswarm.proto.errors import WrongDigest as WrongDigest
 
 
-class ContentStore:
+class DigestDirectory:
+    """A directory whose entries are named by digest. They are written under a temporary name, and then renamed."""
+
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        # Left by interrupted downloads.
         for path in directory.glob(".new-*"):
-            path.unlink()
+            if path.is_dir():
+                remove_partial(path)
+            else:
+                path.unlink()
 
     def path(self, digest: str) -> Path:
         return self._directory / check_digest(digest).removeprefix("sha256:")
 
+    def temporary_path(self) -> Path:
+        """Return a path for a temporary entry, which the next daemon removes if it is left behind."""
+        return self._directory / f".new-{os.urandom(8).hex()}"
+
+    def digests(self) -> set[str]:
+        return {f"sha256:{path.name}" for path in self._directory.iterdir() if not path.name.startswith(".")}
+
+    def remove(self, digest: str, /) -> None:
+        self.path(digest).unlink(missing_ok=True)
+
+
+class ContentStore(DigestDirectory):
     def is_intact(self, digest: str) -> bool:
         """Whether a small blob is present and intact."""
         try:
@@ -44,10 +60,6 @@ class ContentStore:
         if digest_of(data) != digest:
             raise WrongDigest(f"blob {digest} is damaged on this node's disk")
         return data
-
-    def temporary_path(self) -> Path:
-        """Return a path for a temporary file, which the next daemon removes if it is left behind."""
-        return self._directory / f".new-{os.urandom(8).hex()}"
 
     async def write(self, digest: str, size: int, chunks: AsyncIterator[bytes]) -> None:
         """Store a small blob if it hashes to `digest`. Raises WrongDigest or ResourceExhausted."""
@@ -65,13 +77,6 @@ class ContentStore:
             raise disk_error(error, "an image", self._directory) from error
         return digest
 
-    def remove(self, digest: str) -> None:
-        with suppress(FileNotFoundError):
-            self.path(digest).unlink()
-
-    def digests(self) -> set[str]:
-        return {f"sha256:{path.name}" for path in self._directory.iterdir() if not path.name.startswith(".")}
-
 
 async def receive_blob(digest: str, size: int, chunks: AsyncIterator[bytes], write: Callable[[bytes], None]) -> None:
     """Pass `chunks` to `write`. Raises WrongDigest if they exceed `size` (unless negative) or have another digest."""
@@ -85,6 +90,11 @@ async def receive_blob(digest: str, size: int, chunks: AsyncIterator[bytes], wri
     actual = "sha256:" + hasher.hexdigest()
     if actual != digest:
         raise WrongDigest(f"blob digest mismatch: expected {digest}, got {actual} ({count} bytes)")
+
+
+def digest_of_file(path: Path) -> str:
+    with path.open("rb") as file:
+        return "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def disk_error(error: OSError, subject: str, directory: Path | None = None) -> ResourceExhausted | Internal:

@@ -6,6 +6,7 @@ The worker transports the data and authorizes readers (worker/image_peers). This
 import io
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
+from dataclasses import dataclass
 from functools import partial
 
 import zstandard
@@ -37,52 +38,44 @@ _TRY_ANOTHER_SOURCE = "Nothing was stored. Try another node or the registry."
 _NO_RECIPE = "an earlier version unpacked it without keeping the data needed to recreate its original archive"
 
 
+@dataclass(frozen=True)
 class Exchange:
-    def __init__(
-        self,
-        content: ContentStore,
-        layers: LayerStore,
-        catalogue: Catalogue,
-        downloads: ActiveDownloads,
-        gc_paused: Callable[[], AbstractAsyncContextManager[None]],
-        load: Callable[[AsyncIterator[bytes]], Awaitable[list[LocalImage]]],
-    ) -> None:
-        self._load = load
-        self._content = content
-        self._layers = layers
-        self._catalogue = catalogue
-        self._downloads = downloads
-        self._gc_paused = gc_paused
+    content: ContentStore
+    layers: LayerStore
+    catalogue: Catalogue
+    downloads: ActiveDownloads
+    gc_paused: Callable[[], AbstractAsyncContextManager[None]]
+    load: Callable[[AsyncIterator[bytes]], Awaitable[list[LocalImage]]]
 
     # Sending
 
     async def offer(self, name: str) -> pb.ImageOffer:
         """Describe a tagged image as this node could serve it to the cluster. Raises NotFound."""
         reference = parse_reference(name)
-        digest, _ = self._catalogue.find(self._catalogue.pinned(str(reference)) or str(reference))
-        offer, origin = self.offer_by_digest(digest), self._catalogue.references.origins.of(digest)
-        is_named = self._catalogue.references.get(str(reference)) is not None
+        digest, _ = self.catalogue.find(self.catalogue.pinned(str(reference)) or str(reference))
+        offer, origin = self.offer_by_digest(digest), self.catalogue.references.origins.of(digest)
+        is_named = self.catalogue.references.get(str(reference)) is not None
         offer.is_own = is_named and not any(source.startswith(f"{reference.name}@") for source in origin.digests)
         return offer
 
     def offer_by_digest(self, digest: str) -> pb.ImageOffer:
         """Like `offer`, for the image with this manifest. Raises NotFound."""
-        if digest not in self._catalogue.references.digests():
+        if digest not in self.catalogue.references.digests():
             raise NotFound(f"image {digest} is not on this node", remedy="Build or load it again.")
-        summary = self._catalogue.info(digest).summary
+        summary = self.catalogue.info(digest).summary
         offer = pb.ImageOffer(
             digest=digest,
             size_bytes=summary.size_bytes,
             architecture=summary.platform.architecture,
-            tagged_at=self._catalogue.references.origins.of(digest).tagged_at,
+            tagged_at=self.catalogue.references.origins.of(digest).tagged_at,
         )
-        if not self._catalogue.has_recipes(digest):
+        if not self.catalogue.has_recipes(digest):
             offer.hindrance, offer.remedy = _NO_RECIPE, "Load or pull the image again: that adds the missing data."
         return offer
 
     async def documents(self, digest: str, wait_seconds: float) -> pb.ImageDocuments:
         """Return the documents of an image that is present or being downloaded. Raises NotFound."""
-        await self._downloads.wait_until(partial(self._find_documents, digest), wait_seconds)
+        await self.downloads.wait_until(partial(self._find_documents, digest), wait_seconds)
         documents = self._documents(digest)
         stack = zip(documents.diff_ids, chain_ids(documents.diff_ids), strict=True)
         servable = [diff_id for diff_id, chain in stack if self._is_servable(diff_id, chain)]
@@ -96,17 +89,15 @@ class Exchange:
 
     async def read_layer(self, digest: str, diff_id: str, wait_seconds: float) -> AsyncGenerator[pb.LayerChunk]:
         """Yield an image's layer, even during its download. Raises NotFound, or OutOfSequence if the download fails."""
-        await self._downloads.wait_until(partial(self._find_documents, digest), wait_seconds)
+        await self.downloads.wait_until(partial(self._find_documents, digest), wait_seconds)
         stack = self._documents(digest).diff_ids
         if diff_id not in stack:
             raise NotFound(
                 f"image {digest} has no layer {diff_id[:80]}", remedy="Request a layer that its config lists."
             )
         chain = chain_ids(stack)[stack.index(diff_id)]
-        await self._downloads.wait_until(
-            lambda: self._layers.has(chain) or self._downloads.spool(diff_id), wait_seconds
-        )
-        while not self._is_servable(diff_id, chain) and (spool := self._downloads.spool(diff_id)) is not None:
+        await self.downloads.wait_until(lambda: self.layers.has(chain) or self.downloads.spool(diff_id), wait_seconds)
+        while not self._is_servable(diff_id, chain) and (spool := self.downloads.spool(diff_id)) is not None:
             if (reader := spool.open()) is not None:
                 with reader:
                     async with aclosing(spool.follow(reader)) as following:
@@ -116,12 +107,12 @@ class Exchange:
                 return
             # The extraction has consumed the start of the archive, so the layer is served once it is stored.
             yield pb.LayerChunk(is_waiting=True)
-            await self._downloads.wait_until(lambda: self._downloads.spool(diff_id) is not spool, KEEPALIVE_SECONDS)
+            await self.downloads.wait_until(lambda: self.downloads.spool(diff_id) is not spool, KEEPALIVE_SECONDS)
         if self._is_servable(diff_id, chain):
             async with aclosing(self._reassemble(diff_id, chain)) as chunks:
                 async for data in chunks:
                     yield pb.LayerChunk(data=data)
-        elif self._layers.has(chain):
+        elif self.layers.has(chain):
             raise FailedPrecondition(f"layer {diff_id} cannot be served: {_NO_RECIPE}", remedy=_TRY_ANOTHER_SOURCE)
         else:
             raise NotFound(f"layer {diff_id} is not on this node", remedy=_TRY_ANOTHER_SOURCE)
@@ -129,19 +120,19 @@ class Exchange:
 
     async def _reassemble(self, diff_id: str, chain: str) -> AsyncGenerator[bytes]:
         # Readers may be slow, so they do not pause garbage collection. If the layer is removed, they try elsewhere.
-        chunks = _compressed(self._layers.archive(chain, diff_id))
+        chunks = _compressed(self.layers.archive(chain, diff_id))
         try:
             while (data := await run_to_completion(partial(next, chunks, None))) is not None:
                 yield data
         except (WrongDigest, OSError) as error:
-            if self._layers.has(chain):
+            if self.layers.has(chain):
                 raise
             raise NotFound(f"layer {diff_id} was removed during the transfer", remedy=_TRY_ANOTHER_SOURCE) from error
         finally:
             chunks.close()
 
     def _is_servable(self, diff_id: str, chain: str) -> bool:
-        return self._layers.has(chain) and self._layers.recipes.has(diff_id)
+        return self.layers.has(chain) and self.layers.recipes.has(diff_id)
 
     def _documents(self, digest: str) -> ImageDocuments:
         documents = self._find_documents(digest)
@@ -150,19 +141,19 @@ class Exchange:
         return documents
 
     def _find_documents(self, digest: str) -> ImageDocuments | None:
-        if (downloading := self._downloads.documents(digest)) is not None:
+        if (downloading := self.downloads.documents(digest)) is not None:
             return downloading
-        index, origins = b"", self._catalogue.references.origins
-        if digest not in self._catalogue.references.digests():
-            manifests = [d for d in self._catalogue.references.digests() if digest in origins.of(d).indexes]
-            if not manifests or not self._content.is_intact(digest):
+        index, origins = b"", self.catalogue.references.origins
+        if digest not in self.catalogue.references.digests():
+            manifests = [d for d in self.catalogue.references.digests() if digest in origins.of(d).indexes]
+            if not manifests or not self.content.is_intact(digest):
                 return None
-            index, digest = self._content.read(digest), min(manifests)
-        if not self._catalogue.is_complete(digest):
+            index, digest = self.content.read(digest), min(manifests)
+        if not self.catalogue.is_complete(digest):
             return None
-        nested = tuple(map(self._content.read, filter(self._content.is_intact, origins.of(digest).nested_indexes)))
-        manifest, config = self._catalogue.manifest_of(digest), self._catalogue.config_of(digest)
-        return ImageDocuments(index, manifest, config, self._catalogue.info(digest).diff_ids, nested)
+        nested = tuple(map(self.content.read, filter(self.content.is_intact, origins.of(digest).nested_indexes)))
+        manifest, config = self.catalogue.manifest_of(digest), self.catalogue.config_of(digest)
+        return ImageDocuments(index, manifest, config, self.catalogue.info(digest).diff_ids, nested)
 
     # Receiving
 
@@ -178,7 +169,7 @@ class Exchange:
 
         return [
             pb.NamedImageOffer(name=name, offer=self.offer_by_digest(image.digest))
-            for image in await self._load(archive())
+            for image in await self.load(archive())
             for name in image.loaded_as or ("",)
         ]
 
@@ -190,25 +181,25 @@ class Exchange:
         reference = parse_reference(request.reference)
         documents = _verified_documents(request.documents, reference.digest, str(reference))
         chains = chain_ids(documents.diff_ids)
-        async with self._gc_paused():
-            with self._downloads.image(reference.digest, documents):
+        async with self.gc_paused():
+            with self.downloads.image(reference.digest, documents):
                 missing = [
                     pb.MissingLayer(position=position, diff_id=diff_id)
                     for position, diff_id in enumerate(documents.diff_ids)
-                    if not self._layers.has(chains[position])
+                    if not self.layers.has(chains[position])
                 ]
                 yield pb.BeginImageResponse(missing=missing)
-                await self._downloads.wait_until(lambda: all(map(self._layers.has, chains)))
+                await self.downloads.wait_until(lambda: all(map(self.layers.has, chains)))
                 nested = documents.nested_indexes
                 for document in filter(None, (documents.config, documents.manifest, documents.index, *nested)):
-                    if not self._content.is_intact(digest_of(document)):
-                        await run_to_completion(partial(self._content.put, document))
+                    if not self.content.is_intact(digest_of(document)):
+                        await run_to_completion(partial(self.content.put, document))
                 digest = digest_of(documents.manifest)
-                self._catalogue.references.assign_names(
+                self.catalogue.references.assign_names(
                     [str(reference)], digest, for_task=True, is_private=request.is_private
                 )
                 if documents.index or not request.is_of_cluster:
-                    self._catalogue.references.origins.add(
+                    self.catalogue.references.origins.add(
                         digest, f"{reference.name}@{reference.digest}", nested_indexes=map(digest_of, nested)
                     )
         yield pb.BeginImageResponse()
@@ -219,15 +210,15 @@ class Exchange:
         Raises WrongDigest, or Unavailable if the stream ends early, and stores nothing in that case.
         """
         first = await anext(chunks, pb.LayerChunk())
-        documents = self._downloads.documents(first.digest)
+        documents = self.downloads.documents(first.digest)
         if documents is None or first.position not in range(len(documents.diff_ids)):
             raise InvalidArgument("no image transfer in progress has this layer", remedy="Call BeginImage first.")
         stack = documents.diff_ids[: first.position + 1]
         size = read_manifest(documents.manifest, first.digest).layers[first.position].size
         max_bytes = STREAM_BYTES_MAX if size < 0 else min(STREAM_BYTES_MAX, _SIZE_FACTOR_MAX * size + SLACK_BYTES)
-        chain, transfers = chain_ids(stack)[-1], self._downloads.transfers
-        is_stored = partial(self._layers.has, chain)
-        async with self._gc_paused():
+        chain, transfers = chain_ids(stack)[-1], self.downloads.transfers
+        is_stored = partial(self.layers.has, chain)
+        async with self.gc_paused():
             async with aclosing(transfers.wait_for_turn(chain, PEERS, is_stored)) as updates:
                 async for other in updates:
                     yield pb.ReceiveLayerResponse(received_bytes=other.received_bytes, is_unpacking=other.is_unpacking)
@@ -243,8 +234,8 @@ class Exchange:
     ) -> None:
         """Store the top layer of `stack`, which lists diff ids."""
         diff_id, (*below, chain) = stack[-1], chain_ids(stack)
-        staged = self._layers.begin()
-        with self._downloads.layer(diff_id, transfer, self._content.temporary_path()) as spool:
+        staged = self.layers.begin()
+        with self.downloads.layer(diff_id, transfer, self.content.temporary_path()) as spool:
             try:
                 await _receive(chunks, spool, max_bytes)
                 transfer.note_unpacking()
@@ -255,7 +246,7 @@ class Exchange:
                     await run_to_completion(
                         partial(staged.extract, archive, diff_id, is_verified=True), takes_long=True
                     )
-                await self._downloads.wait_until(lambda: all(map(self._layers.has, below)))
+                await self.downloads.wait_until(lambda: all(map(self.layers.has, below)))
                 await run_to_completion(partial(staged.commit, diff_id, chain, below), takes_long=True)
             except BadLayer as error:
                 raise WrongDigest(f"layer {diff_id} failed verification: {error.message}") from error

@@ -420,9 +420,9 @@ class ImageStore:
         _add_stacks((step.stack for _, step, _ in self.writer.holds.all() if step), chains, recipes)
         for digest in self._content.digests() - blobs:
             self._content.remove(digest)
-        for chain in self._layers.chain_ids() - chains:
+        for chain in self._layers.digests() - chains:
             self._layers.remove(chain)
-        for diff_id in self._layers.recipes.diff_ids() - recipes:
+        for diff_id in self._layers.recipes.digests() - recipes:
             self._layers.recipes.remove(diff_id)
 
 

@@ -8,6 +8,7 @@ import errno
 import os
 import struct
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -15,7 +16,9 @@ from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.process import kernel_version
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, suppress_errno, syscall, unmount
+from pyswarm.common.procfs import read_mountinfo
 
+_MESSAGE_BYTES = 4096
 _DISABLED_OVERLAY_FEATURES = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b"index", "off"))
 """With these on, a renamed directory or a `chmod` leaves entries without content in the upper directory, which then
 cannot be used as a layer.
@@ -74,21 +77,26 @@ def _clear_volatile_mark(calls: SyscallBatch, work: Path | str) -> None:
     calls.call("unlinkat", n.AT_FDCWD, marker, n.AT_REMOVEDIR, tolerated=errno.ENOENT)
 
 
-def _set(context: int, key: str, value: Path | str) -> None:
-    syscall("fsconfig", context, n.FSCONFIG_SET_STRING, key.encode(), os.fsencode(value), 0)
-
-
 def new(kind: str, options: Sequence[str], attributes: int) -> int:
-    """Return a new detached file system, with options such as `size=64k` and `MOUNT_ATTR_*`. Raises OSError."""
+    """Return a new detached file system, with options such as `size=64k` and `MOUNT_ATTR_*`.
+
+    Raises OSError, whose notes are the file system's own messages.
+    """
     with closing_descriptor(syscall("fsopen", kind.encode(), n.FSOPEN_CLOEXEC)) as context:
-        for option in options:
-            key, equals, value = option.partition("=")
-            if equals:
-                _set(context, key, value)
-            else:
-                syscall("fsconfig", context, n.FSCONFIG_SET_FLAG, key.encode(), None, 0)
-        syscall("fsconfig", context, n.FSCONFIG_CMD_CREATE, None, None, 0)
-        return syscall("fsmount", context, n.FSMOUNT_CLOEXEC, attributes)
+        try:
+            for option in options:
+                key, equals, value = os.fsencode(option).partition(b"=")
+                if equals:
+                    syscall("fsconfig", context, n.FSCONFIG_SET_STRING, key, value, 0)
+                else:
+                    syscall("fsconfig", context, n.FSCONFIG_SET_FLAG, key, None, 0)
+            syscall("fsconfig", context, n.FSCONFIG_CMD_CREATE, None, None, 0)
+            return syscall("fsmount", context, n.FSMOUNT_CLOEXEC, attributes)
+        except OSError as error:
+            with suppress(OSError):  # ENODATA: no more messages
+                while message := os.read(context, _MESSAGE_BYTES).decode(errors="replace"):
+                    error.add_note(message[2:].strip())  # strip the prefix that gives the message's level
+            raise
 
 
 def _overlay_legacy(
@@ -143,8 +151,7 @@ def set_attributes(tree: int, attributes: int, *, propagation: int = n.MS_PRIVAT
     """Add mount attributes (`MOUNT_ATTR_*`) to a detached tree and all its submounts, and stop mount propagation
     between it and its source. With MS_SLAVE it still receives the source's mounts.
     """
-    block = struct.pack("=4Q", attributes, 0, propagation, 0)
-    syscall("mount_setattr", tree, b"", n.AT_EMPTY_PATH | n.AT_RECURSIVE, block, len(block))
+    change(tree, add=attributes, propagation=propagation, recursive=True)
 
 
 def change(
@@ -161,17 +168,12 @@ def change(
 def mounts_below(directory: Path) -> list[Path]:
     """Return the mount points under `directory` in our mount namespace, deepest first."""
     prefix = f"{os.path.realpath(directory)}/"
-    return [Path(point) for point, _ in sorted(_list_mounts(), reverse=True) if point.startswith(prefix)]
+    points = sorted((entry.mount_point for entry in read_mountinfo()), reverse=True)
+    return [Path(point) for point in points if point.startswith(prefix)]
 
 
 def kernel_mounts_outside(directory: Path) -> list[str]:
     """Return the mount points of procfs and sysfs outside `directory`, newest first, once for each stacked mount."""
     prefix = f"{os.path.realpath(directory)}/"
-    points = [point for point, kind in _list_mounts() if kind in ("proc", "sysfs") and not point.startswith(prefix)]
-    return points[::-1]
-
-
-def _list_mounts() -> list[tuple[str, str]]:
-    """Return (mount point, kind of file system) of all mounts in our mount namespace."""
-    lines = [line.split() for line in Path("/proc/self/mountinfo").read_text().splitlines()]
-    return [(words[4].encode().decode("unicode_escape"), words[words.index("-") + 1]) for words in lines]
+    points = [entry.mount_point for entry in read_mountinfo() if entry.file_system in ("proc", "sysfs")]
+    return [point for point in reversed(points) if not point.startswith(prefix)]

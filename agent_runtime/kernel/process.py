@@ -7,7 +7,10 @@ import array
 import errno
 import fcntl
 import os
+import select
+import signal
 import struct
+from contextlib import suppress
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.kernel import small_files
@@ -50,6 +53,23 @@ def open_pidfd(process: ProcessId) -> int | None:
         os.close(descriptor)
         return None
     return descriptor
+
+
+def send_signal(process: ProcessId, number: int) -> None:
+    """Signal exactly this process. Does nothing if it has exited."""
+    if (pidfd := open_pidfd(process)) is not None:
+        try:
+            with suppress(ProcessLookupError):
+                signal.pidfd_send_signal(pidfd, number)
+        finally:
+            os.close(pidfd)
+
+
+def wait_for_exit(pidfd: int, seconds: float | None) -> bool:
+    """Return whether the process exits in time."""
+    poll = select.poll()
+    poll.register(pidfd, select.POLLIN)
+    return bool(poll.poll(None if seconds is None else seconds * 1000))
 
 
 def pid_of(pidfd: int) -> int:

@@ -6,10 +6,10 @@
 import os
 import pwd
 from collections.abc import Iterable
-from dataclasses import dataclass
 from pathlib import Path
 
 from pyswarm.common.procfs import ProcessStat
+from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 LONGEST_COMMAND_BYTES = 4096
@@ -19,32 +19,7 @@ _PTY_MAJORS = range(136, 144)
 _CONSOLE_MAJOR = 4
 
 
-@dataclass(frozen=True)
-class ProcessInfo:
-    """One process. `started_at` is in seconds since the epoch, `cpu_seconds` is user plus system time, `terminal` is
-    "?" if there is none, and `state` is in the format of ps, such as "Ss+".
-    """
-
-    pid: int
-    parent_pid: int
-    uid: int
-    started_at: float
-    cpu_seconds: float
-    terminal: str
-    command: str
-    name: str
-    state: str
-    virtual_bytes: int
-    resident_bytes: int
-    threads: int
-    nice: int
-    priority: int
-    gid: int
-    process_group: int
-    session: int
-
-
-def read_processes(pids: Iterable[int]) -> list[ProcessInfo]:
+def read_processes(pids: Iterable[int]) -> list[pb.ProcessRow]:
     """Return information on these processes, ordered by PID."""
     booted_at = _booted_at(Path("/proc/stat").read_text())
     processes = (_read(pid, booted_at) for pid in sorted(pids))
@@ -59,7 +34,7 @@ def user_name(uid: int) -> str:
         return str(uid)
 
 
-def _read(pid: int, booted_at: float) -> ProcessInfo | None:
+def _read(pid: int, booted_at: float) -> pb.ProcessRow | None:
     directory = Path(f"/proc/{pid}")
     try:
         stat = ProcessStat((directory / "stat").read_bytes())
@@ -75,12 +50,12 @@ def _read(pid: int, booted_at: float) -> ProcessInfo | None:
 
 def parse_process(
     pid: int, uid: int, stat: ProcessStat, cmdline: bytes, booted_at: float, *, gid: int = 0
-) -> ProcessInfo:
+) -> pb.ProcessRow:
     """Parse a process's `stat` and `cmdline` (proc(5)). A process without arguments is shown as its [name]."""
     group, session, foreground_group, priority, nice, threads = map(stat.field, (5, 6, 8, 18, 19, 20))
     flags = {"<": nice < 0, "N": nice > 0, "s": session == pid, "l": threads > 1, "+": foreground_group == group}
     command = cmdline.replace(b"\0", b" ").decode(errors="replace") or f"[{stat.name}]"
-    return ProcessInfo(
+    return pb.ProcessRow(
         pid=pid,
         parent_pid=stat.field(4),
         uid=uid,

@@ -1,11 +1,12 @@
 """Run a short-lived helper program to completion, using posix_spawn because the daemon must not fork."""
 
 import os
-import select
 import signal
 from collections.abc import Sequence
 
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.process import wait_for_exit
+from pyswarm.common.descriptors import wait_until_ready
 
 _MESSAGE_BYTES_MAX = 600
 
@@ -19,7 +20,8 @@ def run_program(
         streams = [(os.POSIX_SPAWN_DUP2, file.fileno(), number) for number, file in enumerate((source, output, output))]
         pid = os.posix_spawn(path, [path, *arguments], {}, file_actions=streams)
         try:
-            has_ended = _wait_for_exit(pid, timeout_seconds)
+            with closing_descriptor(os.pidfd_open(pid)) as pidfd:
+                has_ended = wait_for_exit(pidfd, timeout_seconds)
         finally:
             os.kill(pid, signal.SIGKILL)  # a no-op once it has exited; the pid cannot be reused before it is reaped
             status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
@@ -31,8 +33,7 @@ def run_program(
         return " ".join(message.split()) or f"exit status {status}"
 
 
-def _wait_for_exit(pid: int, seconds: float | None) -> bool:
+async def wait_for_child(pid: int) -> None:
+    """Wait for a child's exit, without reaping it."""
     with closing_descriptor(os.pidfd_open(pid)) as pidfd:
-        poll = select.poll()
-        poll.register(pidfd, select.POLLIN)
-        return bool(poll.poll(None if seconds is None else seconds * 1000))
+        await wait_until_ready(pidfd, to_write=False)

@@ -11,7 +11,7 @@ import msgspec
 
 from pyswarm.agent_runtime.bundle.runtime_spec import Hook, Process
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
-from pyswarm.agent_runtime.kernel.process import exit_code, open_pidfd
+from pyswarm.agent_runtime.kernel.process import exit_code, open_pidfd, send_signal, wait_for_exit
 from pyswarm.agent_runtime.kernel.program_format import FAILURE
 from pyswarm.agent_runtime.oci import hooks, scope, terminal
 from pyswarm.agent_runtime.oci.abandoned import remove_cgroup
@@ -90,10 +90,7 @@ def kill(root: StateRoot, container: Container, number: int, *, all_processes: b
             remedy=f"Delete it: `delete {container.id}`.",
         )
     else:
-        pidfd = open_pidfd(container.process)
-        if pidfd is not None:
-            with closing_descriptor(pidfd), suppress(ProcessLookupError):
-                signal.pidfd_send_signal(pidfd, number)
+        send_signal(container.process, number)
     if status == PAUSED and number == signal.SIGKILL:
         # In a v1 hierarchy a frozen process does not die before it is thawed.
         ContainerCgroup.of(container.cgroup).freeze(frozen=False)
@@ -140,9 +137,7 @@ def _wait_for_exit(container: Container) -> None:
     if pidfd is None:
         return
     with closing_descriptor(pidfd):
-        poll = select.poll()
-        poll.register(pidfd, select.POLLIN)
-        if not poll.poll(_EXIT_TIMEOUT_SECONDS * 1000):
+        if not wait_for_exit(pidfd, _EXIT_TIMEOUT_SECONDS):
             raise FailedPrecondition(
                 f"container {container.id} could not be killed",
                 remedy="Use `ps` to see what its processes are waiting for.",

@@ -2,26 +2,20 @@
 
 import os
 import pwd
-from pathlib import Path
 from typing import Any
 
 from pyswarm.agent_runtime.bundle.runtime_spec import OCI_VERSION
-from pyswarm.agent_runtime.kernel.process import ProcessId, start_ticks
+from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.state import Container, StateRoot
+from pyswarm.common.procfs import live_start_ticks
 
 CREATING, CREATED, RUNNING, PAUSED, STOPPED = "creating", "created", "running", "paused", "stopped"
 
 
 def is_alive(process: ProcessId) -> bool:
     """Return whether this exact process is still running. A zombie does not count."""
-    if start_ticks(process.pid) != process.start_ticks:
-        return False
-    try:
-        text = Path(f"/proc/{process.pid}/stat").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-    return text.rpartition(b")")[2].split()[0] not in (b"Z", b"X")
+    return live_start_ticks(process.pid) == process.start_ticks
 
 
 def status_of(root: StateRoot, container: Container) -> str:

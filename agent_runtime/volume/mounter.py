@@ -3,7 +3,6 @@
 import errno
 import os
 import socket
-from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -14,8 +13,6 @@ from pyswarm.agent_runtime.kernel.syscalls import syscall, unmount
 from pyswarm.agent_runtime.volume.file_system import FileSystem, remedy_for
 from pyswarm.common.stored_paths import is_directory
 from pyswarm.proto.errors import FailedPrecondition
-
-_MESSAGE_BYTES = 4096
 
 
 class Mounter(Protocol):
@@ -59,29 +56,7 @@ def _bind_mount(file_system: FileSystem) -> int:
 
 
 def _new_mount(file_system: FileSystem) -> int:
-    """Return a detached mount of a file system. An OSError carries the kernel's messages as notes."""
-    context = syscall("fsopen", file_system.kind.encode(), n.FSOPEN_CLOEXEC)
-    try:
-        return _configure_and_mount(context, file_system)
-    except OSError as error:
-        with suppress(OSError):  # ENODATA: no more messages
-            while message := os.read(context, _MESSAGE_BYTES).decode(errors="replace"):
-                error.add_note(message[2:].strip())  # strip the prefix that gives the message's level
-        raise
-    finally:
-        os.close(context)
-
-
-def _configure_and_mount(context: int, file_system: FileSystem) -> int:
-    syscall("fsconfig", context, n.FSCONFIG_SET_STRING, b"source", os.fsencode(file_system.source), 0)
-    for option in file_system.options:
-        key, equals, value = option.partition("=")
-        if equals:
-            syscall("fsconfig", context, n.FSCONFIG_SET_STRING, os.fsencode(key), os.fsencode(value), 0)
-        else:
-            syscall("fsconfig", context, n.FSCONFIG_SET_FLAG, os.fsencode(key), None, 0)
-    syscall("fsconfig", context, n.FSCONFIG_CMD_CREATE, None, None, 0)
-    return syscall("fsmount", context, n.FSMOUNT_CLOEXEC, file_system.attributes)
+    return mounts.new(file_system.kind, (f"source={file_system.source}", *file_system.options), file_system.attributes)
 
 
 def address_of(server: str) -> str:

@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -11,6 +11,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib import kill_at_step
 
+from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel import process
 from pyswarm.agent_runtime.main import run, serve
 from pyswarm.common.node.settings_file import load_startup_settings
@@ -29,11 +30,12 @@ class DirectoryImage:
     config: dict[str, Any] = field(default_factory=lambda: {"config": {"Env": ["FROM_IMAGE=yes"], "Cmd": ["sh"]}})
 
 
-class DirectoryImages:
+class DirectoryImages(ImageStore):
     """An image store that holds one unpacked directory under the name `rootfs`, and again as `database`, whose config
     declares volumes. The name `layers:A:B` is an image of the directories A and B."""
 
-    def __init__(self, layer: Path) -> None:
+    def __init__(self, directory: Path, layer: Path) -> None:
+        super().__init__(directory)
         self._image = DirectoryImage((layer,))
         declares = {"config": {"Volumes": {"/data": {}, "/etc": {}}}}
         self._database = DirectoryImage((layer,), "sha256:" + "1" * 64, declares)
@@ -63,9 +65,6 @@ class DirectoryImages:
     async def detailed(self, wanted: str, *, with_sizes: bool) -> list[pb.Image]:
         return await self.images()
 
-    def protect_layers(self, _in_use: Callable[[], Iterable[str]], /) -> None:
-        """There is nothing to delete."""
-
     async def remove(
         self, reference: str, *, force: bool, in_use: Callable[[str], bool]
     ) -> tuple[list[str], list[str]]:
@@ -80,4 +79,4 @@ if __name__ == "__main__":
         process.kernel_version = lambda: (6, 1)
     paths = NodePaths(Path(sys.argv[1]))
     settings = load_startup_settings(paths, component="runtime")
-    run(serve(paths, settings, lambda: DirectoryImages(Path(sys.argv[2]))))
+    run(serve(paths, settings, lambda: DirectoryImages(paths.runtime, Path(sys.argv[2]))))

@@ -15,6 +15,7 @@ from pathlib import Path
 from pyswarm.agent_runtime.builder.files.address_guard import git_confinement
 from pyswarm.agent_runtime.builder.files.trees import chown_to_root
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.short_programs import wait_for_child
 from pyswarm.agent_runtime.kernel.submounts import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel.syscalls import mount
 from pyswarm.agent_runtime.kernel.trees import remove_tree
@@ -132,14 +133,10 @@ class Git:
 
 async def _wait_for_exit(pid: int) -> int:
     """Return a child's wait status. Its whole process group is killed, also on cancellation."""
-    loop, has_ended, pidfd = asyncio.get_running_loop(), asyncio.Event(), os.pidfd_open(pid)
-    loop.add_reader(pidfd, has_ended.set)
     try:
         async with asyncio.timeout(_TIMEOUT_SECONDS):
-            await has_ended.wait()
+            await wait_for_child(pid)
     finally:
-        loop.remove_reader(pidfd)
-        os.close(pidfd)
         os.killpg(pid, signal.SIGKILL)  # the pid cannot be reused before the child is reaped
         status = (await run_to_completion(partial(os.waitpid, pid, 0)))[1]
     return status

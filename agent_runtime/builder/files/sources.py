@@ -4,7 +4,6 @@ The most recent tar context for each image name is cached in unpacked form, beca
 again. The functions that unpack archives are blocking.
 """
 
-import hashlib
 import os
 import stat
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -23,6 +22,7 @@ from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, IN_ROOT, Tree, 
 from pyswarm.agent_runtime.builder.plan import git_login
 from pyswarm.agent_runtime.builder.session import BuildSession, ClientRequest
 from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
+from pyswarm.agent_runtime.image.content import digest_of_file
 from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
@@ -171,12 +171,12 @@ class Sources:
             if not (
                 checksum
                 and file.exists()
-                and await run_to_completion(partial(sha256_of, file), takes_long=True) == checksum
+                and await run_to_completion(partial(digest_of_file, file), takes_long=True) == checksum
             ):
                 await download(self._web, address, file, cache / "tag", is_confined=self._request.is_relayed)
                 if (
                     checksum
-                    and (actual := await run_to_completion(partial(sha256_of, file), takes_long=True)) != checksum
+                    and (actual := await run_to_completion(partial(digest_of_file, file), takes_long=True)) != checksum
                 ):
                     remedy = "If the file was meant to change, change --checksum."
                     raise InvalidArgument(f"digest mismatch: got {actual}, expected {checksum}", remedy=remedy)
@@ -248,14 +248,9 @@ def _read(directory: Path, path: str) -> bytes | None:
             return file.read(BYTES_MAX + 1)
 
 
-def sha256_of(file: Path) -> str:
-    with file.open("rb") as stream:
-        return f"sha256:{hashlib.file_digest(stream, 'sha256').hexdigest()}"
-
-
 def unpack_once(file: Path, cache: Path, staging: Path, fallback_name: str) -> str:
     """Unpack an archive into `cache/files` via the empty `staging`, unless it is already there. Return its identity."""
-    identity, marker = f"{sha256_of(file)} {fallback_name}", cache / "unpacked"
+    identity, marker = f"{digest_of_file(file)} {fallback_name}", cache / "unpacked"
     # The files are not fsynced, so the marker is only valid until the next reboot.
     marker_content = os.fsencode(f"{machine_identity()} {identity}")
     if not marker.exists() or marker.read_bytes() != marker_content:

@@ -7,7 +7,6 @@ import asyncio
 import math
 import os
 import posixpath
-import signal
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -28,6 +27,7 @@ from pyswarm.agent_runtime.container.variables import with_variables
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import rootfs_files, terminals
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
+from pyswarm.agent_runtime.kernel.descriptors import close_with
 from pyswarm.agent_runtime.kernel.process import ProcessId, open_pidfd
 from pyswarm.agent_runtime.kernel.program import Program
 from pyswarm.agent_runtime.threads import run_to_completion
@@ -54,17 +54,6 @@ class ExecProcess:
 
     process: ProcessId
     ended: asyncio.Future[int | None]
-
-    def signal(self, number: int) -> None:
-        """Send a signal; does nothing if the process has exited."""
-        pidfd = open_pidfd(self.process)
-        if pidfd is not None:
-            try:
-                signal.pidfd_send_signal(pidfd, number)
-            except ProcessLookupError:
-                pass  # the process is exiting, which will be reported shortly
-            finally:
-                os.close(pidfd)
 
 
 class ExecLauncher:
@@ -116,10 +105,7 @@ class ExecLauncher:
     def _prepare(
         self, record: ContainerRecord, pidfd: int, config: pb.ExecConfig, streams: ExecStreams, cleanup: ExitStack
     ) -> tuple[Process, Program, list[int], bool]:
-        def close_later(descriptor: int) -> int:
-            cleanup.callback(os.close, descriptor)
-            return descriptor
-
+        close_later = partial(close_with, cleanup)
         assert record.process is not None
         not_running = FailedPrecondition(f"container {record.id} is not running", remedy="Start it first.")
         try:

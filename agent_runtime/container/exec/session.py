@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 from pyswarm.agent_runtime.container.exec.launcher import ExecProcess
 from pyswarm.agent_runtime.container.exec.streams import ExecStreams
 from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, parse_signal
-from pyswarm.agent_runtime.kernel.process import exit_code
+from pyswarm.agent_runtime.kernel.process import exit_code, send_signal
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _MAX_QUEUED_CHUNKS = 16
@@ -57,7 +57,7 @@ class ExecSession:
                 return await asyncio.shield(self._process.ended)
         except TimeoutError:
             self._timed_out = True
-            self._process.signal(signal.SIGKILL)
+            send_signal(self._process.process, signal.SIGKILL)
         return await self._process.ended
 
     async def _pump(self, name: str) -> None:
@@ -93,4 +93,4 @@ class ExecSession:
             elif kind == "resize":
                 self._streams.resize(message.resize.rows, message.resize.columns)
             elif kind == "signal":
-                self._process.signal(parse_signal(message.signal))
+                send_signal(self._process.process, parse_signal(message.signal))

@@ -13,6 +13,7 @@ import termios
 
 from pyswarm.agent_runtime.kernel import terminals
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.common.descriptors import wait_until_ready
 
 _READ_BYTES = 64 * 1024
 _TERMINAL_DRAIN_SECONDS = 1.0
@@ -140,17 +141,11 @@ async def write_all(descriptor: int, data: bytes) -> bool:
 
 
 async def _write_all(descriptor: int, view: memoryview) -> bool:
-    loop = asyncio.get_running_loop()
     while view:
         try:
             view = view[os.write(descriptor, view) :]
         except BlockingIOError:
-            ready = asyncio.Event()
-            loop.add_writer(descriptor, ready.set)
-            try:
-                await ready.wait()
-            finally:
-                loop.remove_writer(descriptor)
+            await wait_until_ready(descriptor, to_write=True)
         except OSError as error:
             if error.errno not in (errno.EPIPE, errno.EIO):
                 raise

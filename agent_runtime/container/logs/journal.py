@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from pyswarm.agent_runtime.container.logs.format import Line
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.common.descriptors import wait_until_ready
 from pyswarm.common.values.log_address import JOURNAL_SOCKET
 
 _ALL_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
@@ -42,7 +43,7 @@ async def _send_in_file(connection: socket.socket, entry: bytes) -> None:
                 socket.send_fds(connection, [b""], [file])
                 return
             except BlockingIOError:
-                await _wait_writable(connection)
+                await wait_until_ready(connection.fileno(), to_write=True)
 
 
 def _sealed_file(entry: bytes) -> int:
@@ -56,16 +57,6 @@ def _sealed_file(entry: bytes) -> int:
         os.close(file)
         raise
     return file
-
-
-async def _wait_writable(connection: socket.socket) -> None:
-    loop = asyncio.get_running_loop()
-    writable = asyncio.Event()
-    loop.add_writer(connection, writable.set)
-    try:
-        await writable.wait()
-    finally:
-        loop.remove_writer(connection)
 
 
 class JournalSink:

@@ -12,9 +12,9 @@ from pathlib import Path
 from tempfile import mkdtemp
 from weakref import WeakValueDictionary
 
-from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.mounts.image_mounts import image_overlay
+from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion

@@ -10,7 +10,7 @@ from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.stats.usage_cache import UsageCache
 from pyswarm.agent_runtime.kernel.cgroups import usage as cgroup_usage
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
-from pyswarm.agent_runtime.kernel.cgroups.usage_details import Details, read_details
+from pyswarm.agent_runtime.kernel.cgroups.usage_details import read_details
 from pyswarm.agent_runtime.kernel.process_table import read_processes, user_name
 from pyswarm.common.clock import Clock
 from pyswarm.proto.model.networks import HOST
@@ -45,7 +45,12 @@ class StatsCollector:
             stats = response.stats[-1]
             stats.read_at = read_at
             if record.id in detailed:
-                stats.details.CopyFrom(_details(detailed[record.id], stats))
+                stats.details.CopyFrom(detailed[record.id])
+                # Without counters per device, the totals count as one device.
+                if not stats.details.devices and (stats.block_read_bytes or stats.block_written_bytes):
+                    stats.details.devices.add(
+                        read_bytes=stats.block_read_bytes, written_bytes=stats.block_written_bytes
+                    )
             for kind, stalls in pressures.get(record.id, {}).items():
                 getattr(stats, f"{kind}_pressure").CopyFrom(_pressure(stalls))
         return response
@@ -54,7 +59,7 @@ class StatsCollector:
         names = [record.id for record in records]
         return dict(zip(names, cgroup_usage.read_pressures(self._files, names), strict=True))
 
-    def _read_details(self, records: Sequence[ContainerRecord]) -> dict[str, Details]:
+    def _read_details(self, records: Sequence[ContainerRecord]) -> dict[str, pb.StatsDetails]:
         return {record.id: read_details(self._cgroups, record.id, _pid_in_own_network(record)) for record in records}
 
     async def top(self, container_id: str) -> pb.TopContainerResponse:
@@ -66,19 +71,13 @@ class StatsCollector:
     def _read_processes(self, container_id: str) -> list[pb.ProcessRow]:
         processes = read_processes(self._cgroups.processes(container_id))
         users = {uid: user_name(uid) for uid in {process.uid for process in processes}}
-        return [pb.ProcessRow(**vars(process), user=users[process.uid]) for process in processes]
+        for process in processes:
+            process.user = users[process.uid]
+        return processes
 
 
 def _pid_in_own_network(record: ContainerRecord) -> int | None:
     return None if record.process is None or record.config.network_namespace == HOST else record.process.pid
-
-
-def _details(details: Details, totals: pb.ContainerStats) -> pb.StatsDetails:
-    devices = [pb.DeviceCounts(**counts._asdict()) for counts in details.devices]
-    if not devices and (totals.block_read_bytes or totals.block_written_bytes):
-        devices = [pb.DeviceCounts(read_bytes=totals.block_read_bytes, written_bytes=totals.block_written_bytes)]
-    interfaces = [pb.InterfaceCounts(**counts._asdict()) for counts in details.interfaces]
-    return pb.StatsDetails(**(details._asdict() | {"interfaces": interfaces, "devices": devices}))
 
 
 def _pressure(pressure: cgroup_usage.Pressure) -> pb.Pressure:

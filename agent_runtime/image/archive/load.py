@@ -1,6 +1,5 @@
 """Read saved images: the archives of `docker save` and OCI layouts. Every digest is verified, as for a pull."""
 
-import hashlib
 import json
 import tempfile
 from collections.abc import AsyncIterator, Iterator
@@ -11,8 +10,9 @@ from typing import Any
 
 from msgspec import Struct
 
+from pyswarm.agent_runtime.image.archive.layout import CONFIG_TYPE, LAYER_TYPE, MANIFEST_TYPE
 from pyswarm.agent_runtime.image.config import read_config
-from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, disk_error
+from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, digest_of_file, disk_error
 from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
@@ -113,18 +113,10 @@ def _from_docker(directory: Path) -> Iterator[SavedImage]:
         # The archive has no registry manifest, so generate one for exactly these files.
         manifest: dict[str, Any] = {
             "schemaVersion": 2,
-            "mediaType": "application/vnd.oci.image.manifest.v1+json",
-            "config": {
-                "mediaType": "application/vnd.oci.image.config.v1+json",
-                "digest": digest_of(config),
-                "size": len(config),
-            },
+            "mediaType": MANIFEST_TYPE,
+            "config": {"mediaType": CONFIG_TYPE, "digest": digest_of(config), "size": len(config)},
             "layers": [
-                {
-                    "mediaType": "application/vnd.oci.image.layer.v1.tar",
-                    "digest": _digest_of_file(layer),
-                    "size": layer.stat().st_size,
-                }
+                {"mediaType": LAYER_TYPE, "digest": digest_of_file(layer), "size": layer.stat().st_size}
                 for layer in layers
             ],
         }
@@ -149,11 +141,6 @@ def import_saved_image(saved: SavedImage, content: ContentStore, layers: LayerSt
         layers.unpack(path, diff_id, chains[position], chains[:position])
     content.put(saved.config)
     return content.put(saved.manifest)
-
-
-def _digest_of_file(path: Path) -> str:
-    with path.open("rb") as file:
-        return "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _blob_name(digest: str) -> str:

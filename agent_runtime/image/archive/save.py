@@ -65,12 +65,12 @@ def _padding_of(file: ArchiveFile) -> bytes:
     return bytes(-file.size % tarfile.BLOCKSIZE)
 
 
-def rechunked(parts: Iterable[bytes]) -> Generator[bytes]:
-    """Yield the same bytes in chunks of at least a megabyte, except for the last."""
+def rechunked(parts: Iterable[bytes], min_bytes: int = _CHUNK_BYTES) -> Generator[bytes]:
+    """Yield the same bytes in chunks of at least `min_bytes`, except for the last."""
     buffer = bytearray()
     for part in parts:
         buffer += part
-        if len(buffer) >= _CHUNK_BYTES:
+        if len(buffer) >= min_bytes:
             yield bytes(buffer)
             buffer.clear()
     if buffer:

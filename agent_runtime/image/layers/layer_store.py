@@ -8,33 +8,25 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from pyswarm.agent_runtime.image.content import disk_error
+from pyswarm.agent_runtime.image.content import DigestDirectory, disk_error
 from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
 from pyswarm.agent_runtime.image.layers.tar_split import RecipeStore, damaged
 from pyswarm.agent_runtime.image.layers.tar_split_reader import rebuild_archive
-from pyswarm.agent_runtime.image.manifest import check_digest
 from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.common.atomic_file import sync_directory
 
 
-class LayerStore:
+class LayerStore(DigestDirectory):
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        super().__init__(directory)
         self.recipes = RecipeStore(directory.with_name("recipes"))
-        # Left by interrupted pulls and removals.
-        for path in directory.glob(".new-*"):
-            remove_partial(path)
-
-    def path(self, chain_id: str) -> Path:
-        return self._directory / check_digest(chain_id).removeprefix("sha256:")
 
     def has(self, chain_id: str) -> bool:
         return self.path(chain_id).is_dir()
 
     def begin(self) -> StagedLayer:
         """Return a new staged layer. Call `extract`, then `commit`, and always `erase`."""
-        return StagedLayer(self, self._directory / f".new-{os.urandom(8).hex()}")
+        return StagedLayer(self, self.temporary_path())
 
     def unpack(self, blob: Path, diff_id: str, chain_id: str, below: Sequence[str] = ()) -> None:
         """Unpack a layer's archive above the layers `below`, the lowest first. Blocks: call it in a thread.
@@ -79,7 +71,7 @@ class LayerStore:
 
     def remove(self, chain_id: str) -> None:
         """Delete a layer. Blocks: call it in a thread."""
-        staging = self._directory / f".new-{os.urandom(8).hex()}"
+        staging = self.temporary_path()
         try:
             # Rename first: if the daemon is killed while deleting, a partial layer must not keep a valid name.
             self.path(chain_id).rename(staging)
@@ -87,6 +79,3 @@ class LayerStore:
             return
         sync_directory(self._directory)
         remove_partial(staging)
-
-    def chain_ids(self) -> set[str]:
-        return {f"sha256:{path.name}" for path in self._directory.iterdir() if not path.name.startswith(".")}

@@ -30,7 +30,7 @@ class StagedLayer:
     def __init__(self, store: "LayerStore", staging: Path) -> None:
         self._store = store
         self._staging = staging
-        self._recipe = store.recipes.new()
+        self._recipe = store.recipes.temporary_path()
         self._implied: Collection[tuple[str, ...]] = ()
 
     @property

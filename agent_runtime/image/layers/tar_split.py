@@ -9,14 +9,10 @@ writes it, and `tar_split_reader.py` reads its records.
 """
 
 import io
-import os
 import struct
-from contextlib import suppress
-from pathlib import Path
 from typing import IO
 
-from pyswarm.agent_runtime.image.content import WrongDigest
-from pyswarm.agent_runtime.image.manifest import check_digest
+from pyswarm.agent_runtime.image.content import DigestDirectory, WrongDigest
 from pyswarm.proto.errors import NotFound
 
 RECORD = struct.Struct("<IIQQ")
@@ -33,30 +29,9 @@ def damaged(diff_id: str, cause: str) -> WrongDigest:
     )
 
 
-class RecipeStore:
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        # Left by interrupted pulls.
-        for path in directory.glob(".new-*"):
-            path.unlink()
-
-    def path(self, diff_id: str) -> Path:
-        return self._directory / check_digest(diff_id).removeprefix("sha256:")
-
+class RecipeStore(DigestDirectory):
     def has(self, diff_id: str) -> bool:
         return self.path(diff_id).exists()
-
-    def new(self) -> Path:
-        """Return a temporary path for a recipe whose layer is not yet verified."""
-        return self._directory / f".new-{os.urandom(8).hex()}"
-
-    def remove(self, diff_id: str) -> None:
-        with suppress(FileNotFoundError):
-            self.path(diff_id).unlink()
-
-    def diff_ids(self) -> set[str]:
-        return {f"sha256:{path.name}" for path in self._directory.iterdir() if not path.name.startswith(".")}
 
     def sizes(self, diff_id: str) -> tuple[int, int]:
         """Return the size of a layer's archive and that of the files in it. Raises NotFound."""

@@ -5,12 +5,12 @@ The totals, which are read for many containers at a time, are in `usage.py`. Mis
 
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import NamedTuple
 
 from pyswarm.agent_runtime.kernel.cgroups.counters import TICK_NANOSECONDS, counters
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.cgroups.usage import io_stat_rows, net_dev_rows
 from pyswarm.agent_runtime.kernel.many_files import read_files
+from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _FILES = {
     "cpuacct.usage_percpu": "cpuacct",
@@ -28,42 +28,7 @@ _FILES = {
 _PROC_STAT, _NET_DEV = "stat", "net/dev"
 
 
-class Interface(NamedTuple):
-    name: str
-    received_bytes: int
-    received_packets: int
-    received_errors: int
-    received_dropped: int
-    sent_bytes: int
-    sent_packets: int
-    sent_errors: int
-    sent_dropped: int
-
-
-class Device(NamedTuple):
-    major: int
-    minor: int
-    read_bytes: int
-    written_bytes: int
-    reads: int
-    writes: int
-
-
-class Details(NamedTuple):
-    """The fields of `StatsDetails` in `runtime.proto`."""
-
-    machine_cpu_ns: int
-    online_cpus: int
-    cpu_ns_by_cpu: list[int]
-    periods: int
-    memory_peak_bytes: int
-    memory_failures: int
-    memory: dict[str, int]
-    interfaces: list[Interface]
-    devices: list[Device]
-
-
-def read_details(cgroups: Cgroups, name: str, pid: int | None) -> Details:
+def read_details(cgroups: Cgroups, name: str, pid: int | None) -> pb.StatsDetails:
     """Return the details of the container `name`, with the interfaces of the process `pid`, if any. Raises OSError."""
     roots = {file: cgroups.layout.v1.get(controller, cgroups.layout.unified) for file, controller in _FILES.items()}
     paths = {file: f"{root}/{cgroups.path_of(name)}/{file}" for file, root in roots.items() if root is not None}
@@ -74,10 +39,10 @@ def read_details(cgroups: Cgroups, name: str, pid: int | None) -> Details:
     return parse_details({file: text.decode(errors="replace") for file, text in texts if text is not None})
 
 
-def parse_details(texts: Mapping[str, str]) -> Details:
+def parse_details(texts: Mapping[str, str]) -> pb.StatsDetails:
     """Parse the contents of the cgroup and /proc files, keyed by file name."""
     processors = [line.split() for line in texts.get(_PROC_STAT, "").splitlines() if line.startswith("cpu")]
-    return Details(
+    return pb.StatsDetails(
         # Sum the fields from user to softirq, as Docker does: its clients divide by this total.
         machine_cpu_ns=sum(map(int, processors[0][1:8])) * TICK_NANOSECONDS if processors else 0,
         online_cpus=len(processors[1:]),
@@ -86,23 +51,28 @@ def parse_details(texts: Mapping[str, str]) -> Details:
         memory_peak_bytes=int(texts.get("memory.max_usage_in_bytes") or texts.get("memory.peak") or 0),
         memory_failures=int(texts.get("memory.failcnt") or counters(texts.get("memory.events", "")).get("max", 0)),
         memory=counters(texts.get("memory.stat", "")),
-        interfaces=_interfaces(texts.get(_NET_DEV, "")),
+        interfaces=[_interface(*row) for row in net_dev_rows(texts.get(_NET_DEV, "").splitlines())],
         devices=_devices_v2(texts.get("io.stat", "")) or _devices_v1(texts),
     )
 
 
-def _interfaces(text: str) -> list[Interface]:
-    return [Interface(name, *map(int, fields[:4] + fields[8:12])) for name, fields in net_dev_rows(text.splitlines())]
+def _interface(name: str, fields: list[str]) -> pb.InterfaceCounts:
+    counts = pb.InterfaceCounts(name=name)
+    counts.received_bytes, counts.received_packets, counts.received_errors, counts.received_dropped = map(
+        int, fields[:4]
+    )
+    counts.sent_bytes, counts.sent_packets, counts.sent_errors, counts.sent_dropped = map(int, fields[8:12])
+    return counts
 
 
-def _devices_v2(text: str) -> list[Device]:
+def _devices_v2(text: str) -> list[pb.DeviceCounts]:
     return [
         _device(numbers, [int(counts.get(name, 0)) for name in ("rbytes", "wbytes", "rios", "wios")])
         for numbers, counts in io_stat_rows(text)
     ]
 
 
-def _devices_v1(texts: Mapping[str, str]) -> list[Device]:
+def _devices_v1(texts: Mapping[str, str]) -> list[pb.DeviceCounts]:
     counts: defaultdict[str, list[int]] = defaultdict(lambda: [0] * 4)
     for first, file in ((0, "io_service_bytes"), (2, "io_serviced")):
         for words in map(str.split, texts.get(f"blkio.throttle.{file}_recursive", "").splitlines()):
@@ -111,6 +81,8 @@ def _devices_v1(texts: Mapping[str, str]) -> list[Device]:
     return [_device(numbers, values) for numbers, values in counts.items()]
 
 
-def _device(numbers: str, counts: list[int]) -> Device:
-    major, minor = numbers.split(":")
-    return Device(int(major), int(minor), *counts)
+def _device(numbers: str, counts: list[int]) -> pb.DeviceCounts:
+    device = pb.DeviceCounts()
+    device.major, device.minor = map(int, numbers.split(":"))
+    device.read_bytes, device.written_bytes, device.reads, device.writes = counts
+    return device

@@ -8,8 +8,9 @@ import hashlib
 import os
 import struct
 import threading
-from collections.abc import Iterable, Iterator
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import cache, partial
 from itertools import groupby
 from pathlib import Path
 
@@ -66,25 +67,26 @@ class SeccompFilters:
         """Return the encoded BPF program for a container with these capabilities."""
         with self._lock:
             if capabilities not in self._compiled:
-                self._compiled[capabilities] = self._load(profile(capabilities, ARCHITECTURE))
+                policy = profile(capabilities, ARCHITECTURE)
+                key = _COMPILER_VERSION, policy
+                self._compiled[capabilities] = cached_filter(self._directory, key, partial(compile_profile, policy))
             return self._compiled[capabilities]
 
-    def _load(self, policy: Profile) -> bytes:
-        # The library's version matters too: a newer one knows more calls.
-        key = msgspec.json.encode([_COMPILER_VERSION, policy, ARCHITECTURE, newest_known_call()])
-        path = self._directory / f"{hashlib.sha256(key).hexdigest()}.bpf"
-        try:
-            blob = path.read_bytes()
-        except FileNotFoundError:
-            blob = b""
-        if blob and len(blob) % _INSTRUCTION.size == 0:
+
+def cached_filter(directory: Path, key: Iterable[object], compile_filter: Callable[[], bytes]) -> bytes:
+    """Return the filter that is stored for `key`. Compile and store it if it is missing or truncated."""
+    # The library's version matters too: a newer one knows more calls.
+    digest = hashlib.sha256(msgspec.json.encode([*key, ARCHITECTURE, newest_known_call()])).hexdigest()
+    path = directory / f"{digest}.bpf"
+    with suppress(FileNotFoundError):
+        if (blob := path.read_bytes()) and len(blob) % _INSTRUCTION.size == 0:
             return blob
-        blob = compile_profile(policy)
-        self._directory.mkdir(parents=True, exist_ok=True)
-        temporary = path.with_suffix(f".{os.getpid()}")
-        temporary.write_bytes(blob)
-        temporary.rename(path)
-        return blob
+    blob = compile_filter()
+    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    temporary = path.with_suffix(f".{os.getpid()}")
+    temporary.write_bytes(blob)
+    temporary.rename(path)
+    return blob
 
 
 def compile_profile(policy: Profile, architecture: str = ARCHITECTURE) -> bytes:

@@ -4,16 +4,14 @@ As in runc, names that libseccomp does not know are skipped. If the default acti
 libseccomp knows return ENOSYS, so that C libraries fall back instead of failing.
 """
 
-import hashlib
 import os
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pyseccomp
 
 from pyswarm.agent_runtime.kernel.numbers import ARCHITECTURE
-from pyswarm.agent_runtime.kernel.seccomp.filters import enosys_for_unknown_calls, newest_known_call
+from pyswarm.agent_runtime.kernel.seccomp.filters import cached_filter, enosys_for_unknown_calls, newest_known_call
 
 _OPERATORS = {
     "SCMP_CMP_NE": pyseccomp.NE, "SCMP_CMP_LT": pyseccomp.LT, "SCMP_CMP_LE": pyseccomp.LE,
@@ -28,18 +26,7 @@ _BINARY_TREE_MIN_RULES = 32
 
 def filter_of(seccomp: Any, cache: Path) -> bytes:
     """Return the BPF program of a `spec_linux.Seccomp`. Raises ValueError naming what the library refuses, OSError."""
-    key = hashlib.sha256(msgspec.json.encode([seccomp, ARCHITECTURE, newest_known_call()])).hexdigest()
-    path = cache / f"{key}.bpf"
-    try:
-        return path.read_bytes()
-    except FileNotFoundError:
-        pass
-    code = compile_config(seccomp)
-    cache.mkdir(parents=True, exist_ok=True, mode=0o700)
-    temporary = path.with_suffix(f".{os.getpid()}")
-    temporary.write_bytes(code)
-    temporary.rename(path)
-    return code
+    return cached_filter(cache, [seccomp], lambda: compile_config(seccomp))
 
 
 def compile_config(seccomp: Any) -> bytes:

@@ -16,13 +16,13 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.short_programs import wait_for_child
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.agent_runtime.pool.replication.catalog import SnapshotCatalog, new_snapshot_path, snapshot_path
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.copies.digest import tree_digest
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
-from pyswarm.common.descriptors import wait_until_ready
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
@@ -87,8 +87,7 @@ async def _running_btrfs(transfer: pb.SnapshotTransfer, command: str, *arguments
         pid = _spawn(command, arguments, transfer.fifo, output.fileno())
         try:
             yield
-            with os.fdopen(os.pidfd_open(pid), "rb", 0) as pidfd:
-                await wait_until_ready(pidfd.fileno(), to_write=False)
+            await wait_for_child(pid)
         finally:
             os.kill(pid, signal.SIGKILL)  # the pid cannot be reused before the child is reaped
             _, status = await run_to_completion(partial(os.waitpid, pid, 0))

@@ -12,6 +12,7 @@ from pathlib import Path
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.short_programs import wait_for_child
 from pyswarm.agent_runtime.kernel.submounts import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel.syscalls import mount, syscall
 from pyswarm.agent_runtime.threads import run_to_completion
@@ -84,8 +85,7 @@ async def _running(spawn: Callable[[int, int], int], *, is_input: bool) -> Async
         try:
             with closing_descriptor(parent_end):
                 yield parent_end
-            with open(os.pidfd_open(pid), "rb", buffering=0) as pidfd:  # noqa: ASYNC230
-                await wait_until_ready(pidfd.fileno(), to_write=False)
+            await wait_for_child(pid)
         finally:
             os.kill(pid, signal.SIGKILL)  # the pid cannot be reused before the child is reaped
             _, status = await run_to_completion(partial(os.waitpid, pid, 0))
