@@ -71,7 +71,7 @@ class ContainerCgroup:
 
     @property
     def path(self) -> str:
-        return f"{self.cgroups.parent}/{self.name}" if self.cgroups.parent else self.name
+        return self.cgroups.path_of(self.name)
 
     def directories(self) -> dict[str, Path]:
         """Return the container's directories, keyed by mount point name. The v2 directory has the key ""."""

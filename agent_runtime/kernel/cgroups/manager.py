@@ -112,7 +112,7 @@ class Cgroups:
 
     def path_of(self, name: str) -> str:
         """Return a container's cgroup, relative to a hierarchy's root."""
-        return self.paths.known.get(name) or f"{self.parent}/{name}"
+        return self.paths.known.get(name) or os.path.join(self.parent, name)  # `pyswarm-oci` may have no parent
 
     def from_parent(self, name: str) -> str:
         """Return a container's cgroup relative to the parent, which for nearly all is just its name."""

@@ -43,6 +43,13 @@ def test_sharing_a_cgroup_gives_a_warning(oci: OciCommand) -> None:
     assert "cgroup is not empty" in done.stderr
 
 
+def test_a_cgroup_directly_below_the_root_is_joined_and_removed(oci: OciCommand, unified: Path) -> None:
+    path = f"{unified.name}-top"
+    done = oci.run("a", "/bin/cat", "/proc/self/cgroup", edit=lambda c: c["linux"].update(cgroupsPath=f"/{path}"))
+    assert done.returncode == 0, done.stderr
+    assert not unified.with_name(path).exists()
+
+
 def test_exec_joins_the_first_process_where_the_container_has_divided_its_cgroup(
     oci: OciCommand, unified: Path
 ) -> None:
