@@ -21,18 +21,17 @@ from pyswarm.agent_runtime.bundle.drop_privileges import LISTENER, NO_FILTER, WA
 from pyswarm.agent_runtime.bundle.handover import cli_handover
 from pyswarm.agent_runtime.bundle.initial_mounts import HostMounts
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
-from pyswarm.agent_runtime.bundle.runtime_spec import Spec
+from pyswarm.agent_runtime.bundle.runtime_spec import Process, Spec
 from pyswarm.agent_runtime.bundle.spec_linux import Seccomp
 from pyswarm.agent_runtime.bundle.terminals import CONSOLE, HOOKS
 from pyswarm.agent_runtime.bundle.users import with_default_environment
-from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable, validate
+from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable, reject, validate
 from pyswarm.agent_runtime.bundle.validate_linux import validate_linux
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.mounts import kernel_mounts_outside
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace, own_capabilities
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links, read_file
 from pyswarm.agent_runtime.oci import abandoned, hooks, scope, seccomp_listener, terminal
-from pyswarm.agent_runtime.oci.apparmor import with_checked_profile
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.cgroup_path import choose_path
 from pyswarm.agent_runtime.oci.launch import Child, clone, set_id_maps_and_oom_score, steps_of, synchronize
@@ -41,6 +40,7 @@ from pyswarm.agent_runtime.oci.prepare import OpenDescriptors, host_id_of, open_
 from pyswarm.agent_runtime.oci.rootless import without_user_namespace
 from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, CREATING, STOPPED, oci_state, owner
+from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 
 _MAX_CONFIG_BYTES = 16 * 1024 * 1024
@@ -78,11 +78,8 @@ def load(path: Path, warn: Callable[[str], None]) -> Spec:
             remedy="Give the directory with the config.json as --bundle; `pyswarm-oci spec` writes one.",
         ) from error
     spec = decode(content)
-    process = with_checked_profile(spec.process)
-    sets, warnings = grantable(spec.process.capabilities, grantable_capabilities())
-    for warning in warnings:
-        warn(f"config.json: process.capabilities: {warning}")
-    return msgspec.structs.replace(spec, process=msgspec.structs.replace(process, capabilities=sets))
+    process = as_grantable(spec.process, lambda warning: warn(f"config.json: {warning}"))
+    return msgspec.structs.replace(spec, process=process)
 
 
 def decode(content: bytes) -> Spec:
@@ -100,9 +97,19 @@ def decode(content: bytes) -> Spec:
     return spec
 
 
-def grantable_capabilities() -> frozenset[str]:
-    """Return the capabilities that this process can grant."""
-    return own_capabilities("CapPrm") & own_capabilities("CapBnd")
+def as_grantable(process: Process, warn: Callable[[str], None]) -> Process:
+    """Return the process without the capabilities that we cannot grant, and warn about those.
+
+    Raises InvalidConfig for an AppArmor profile on a machine without AppArmor, rather than silently give less
+    protection. With `unconfined`, the process keeps the caller's label, which the caller may not be allowed to leave.
+    """
+    profile = "" if process.apparmor_profile == "unconfined" else process.apparmor_profile
+    if profile and not HostAppArmor().is_enabled():
+        reject("process.apparmorProfile", 'this machine has no AppArmor: remove it or set it to "unconfined"')
+    sets, warnings = grantable(process.capabilities, own_capabilities("CapPrm") & own_capabilities("CapBnd"))
+    for warning in warnings:
+        warn(f"process.capabilities: {warning}")
+    return msgspec.structs.replace(process, capabilities=sets, apparmor_profile=profile)
 
 
 def create(root: StateRoot, options: CreateOptions, warn: Callable[[str], None]) -> Container:

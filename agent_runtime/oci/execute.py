@@ -17,23 +17,22 @@ from pyswarm.agent_runtime.bundle.drop_privileges import LISTENER, Filter
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Process, Spec
 from pyswarm.agent_runtime.bundle.terminals import CONSOLE
 from pyswarm.agent_runtime.bundle.users import with_default_environment
-from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable, validate_process
+from pyswarm.agent_runtime.bundle.validate import InvalidConfig, validate_process
 from pyswarm.agent_runtime.kernel import executor, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.descriptors import close_with, closing_descriptor
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.kernel.rootfs_files import read_file
 from pyswarm.agent_runtime.oci import seccomp_listener, terminal
-from pyswarm.agent_runtime.oci.apparmor import with_checked_profile
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.cgroup_path import directories_to_join
 from pyswarm.agent_runtime.oci.create import (
+    as_grantable,
     chown_standard_streams,
-    grantable_capabilities,
     seccomp_filter,
     write_pid_file,
 )
-from pyswarm.agent_runtime.oci.launch import StartFailed, set_oom_score, steps_of, synchronize
+from pyswarm.agent_runtime.oci.launch import StartFailed, open_cgroup, set_oom_score, steps_of, synchronize
 from pyswarm.agent_runtime.oci.lifecycle import require_status, wait_in_foreground
 from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, status_of
@@ -86,11 +85,7 @@ def execute(root: StateRoot, container: Container, options: ExecOptions, warn: C
     spec = root.config(container.id)
     process = process_of(spec, options)
     validate_process(process)
-    process = with_checked_profile(process)
-    sets, warnings = grantable(process.capabilities, grantable_capabilities())
-    for warning in warnings:
-        warn(f"process.capabilities: {warning}")
-    process = with_default_environment(msgspec.structs.replace(process, capabilities=sets), _passwd(container))
+    process = with_default_environment(as_grantable(process, warn), _passwd(container))
     if process.terminal and options.detach:
         terminal.check_console_socket(options.console_socket)
     if not options.detach:
@@ -169,29 +164,26 @@ def _join(
 ) -> int:
     """Clone the child into the container, wait for its execve, and return its pid."""
 
-    def close_later(descriptor: int) -> int:
-        stack.callback(os.close, descriptor)
-        return descriptor
-
     pidfd = open_pidfd(container.process)
     if pidfd is None:
         require_status("stopped", (RUNNING,), "execute in", container.id)
         raise AssertionError("unreachable")
-    close_later(pidfd)
+    close_with(stack, pidfd)
     report, child_report = os.pipe2(os.O_CLOEXEC)
-    close_later(report)
+    close_with(stack, report)
     parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    stack.callback(parent_end.close)
+    stack.enter_context(parent_end)
     directories = directories_to_join(ContainerCgroup.of(container.cgroup), options.cgroups, container.pid)
     clone_cgroup = directories.pop("", None)
     files = [
-        close_later(os.open(directory / "tasks", os.O_WRONLY | os.O_CLOEXEC)) for directory in directories.values()
+        close_with(stack, os.open(directory / "tasks", os.O_WRONLY | os.O_CLOEXEC))
+        for directory in directories.values()
     ]
     seccomp: Filter = seccomp_filter(spec.linux.seccomp, root.filters)
     flags = _namespaces_to_join(container.pid)
     handover = JoinHandover(len(files))
     program = compile_join(process, handover, namespaces=flags, seccomp=seccomp, preserved=options.preserved)
-    cgroup_fd = close_later(os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) if clone_cgroup else None
+    cgroup_fd = open_cgroup(clone_cgroup, stack)
     chown_standard_streams(process.user.uid)
     slots = [pidfd, child_report, child_end.fileno(), *files]
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
@@ -202,7 +194,7 @@ def _join(
     os.close(child.report)
     os.close(child_report)
     child_end.close()
-    child_pidfd = close_later(os.pidfd_open(child.pid))
+    child_pidfd = close_with(stack, os.pidfd_open(child.pid))
     set_oom_score(child.pid, process)
     os.write(child.barrier, b"1")
     os.close(child.barrier)

@@ -17,6 +17,7 @@ from pyswarm.agent_runtime.bundle.runtime_spec import Process, Spec
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig
 from pyswarm.agent_runtime.kernel import executor
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.descriptors import close_with
 from pyswarm.agent_runtime.kernel.process import start_ticks
 from pyswarm.agent_runtime.kernel.program import Program
 from pyswarm.agent_runtime.kernel.program_format import FAILURE, READY
@@ -53,15 +54,11 @@ def clone(
     """Clone the child, which waits until a byte is written to its start barrier. The working directory must be
     the rootfs. Raises OSError.
     """
-    cgroup_fd = None
-    if clone_cgroup is not None:
-        cgroup_fd = os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-        stack.callback(os.close, cgroup_fd)
+    cgroup_fd = open_cgroup(clone_cgroup, stack)
     pid_namespace_fd = None
     for index, namespace in enumerate(spec.linux.namespaces):
         if namespace.type == "pid" and namespace.path:
-            pid_namespace_fd = open_namespace(f"linux.namespaces[{index}]", namespace)
-            stack.callback(os.close, pid_namespace_fd)
+            pid_namespace_fd = close_with(stack, open_namespace(f"linux.namespaces[{index}]", namespace))
     with _time_namespace(spec):
         child = executor.clone(
             program.encode(),
@@ -72,9 +69,13 @@ def clone(
         )
     os.close(child.report)
     stack.callback(os.close, child.barrier)
-    pidfd = os.pidfd_open(child.pid)
-    stack.callback(os.close, pidfd)
+    pidfd = close_with(stack, os.pidfd_open(child.pid))
     return Child(child.pid, start_ticks(child.pid) or 0, pidfd, child.barrier)
+
+
+def open_cgroup(directory: Path | None, stack: ExitStack) -> int | None:
+    """Open the cgroup v2 directory that a child is cloned into, if there is one."""
+    return close_with(stack, os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) if directory else None
 
 
 def _time_namespace(spec: Spec) -> ExitStack:
@@ -82,8 +83,7 @@ def _time_namespace(spec: Spec) -> ExitStack:
     stack = ExitStack()
     if not any(namespace.type == "time" and not namespace.path for namespace in spec.linux.namespaces):
         return stack
-    original = os.open("/proc/self/ns/time", os.O_RDONLY | os.O_CLOEXEC)
-    stack.callback(os.close, original)
+    original = close_with(stack, os.open("/proc/self/ns/time", os.O_RDONLY | os.O_CLOEXEC))
     unshare(n.CLONE_NEWTIME)
     stack.callback(syscall, "setns", original, n.CLONE_NEWTIME)
     for clock, offset in spec.linux.time_offsets.items():

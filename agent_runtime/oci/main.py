@@ -7,6 +7,7 @@ than click: a container engine starts the runtime several times per container, s
 import argparse
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 from pyswarm.agent_runtime.oci import commands
@@ -44,15 +45,18 @@ def _parser() -> argparse.ArgumentParser:
     version = f"pyswarm-oci version {VERSION}\nspec: {commands.OCI_VERSION}"
     parser.add_argument("--version", "-v", action="version", version=version)
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    for name, add_arguments in _COMMANDS.items():
-        command = subparsers.add_parser(name, help=add_arguments.__doc__, description=add_arguments.__doc__)
-        add_arguments(command)
+    for name, (add_arguments, summary) in _COMMANDS.items():
+        add_arguments(subparsers.add_parser(name, help=summary, description=summary))
     return parser
 
 
 def _path(text: str) -> str:
     """Make a path absolute, because it is used after the working directory changes. "" stays empty."""
     return os.path.abspath(text) if text else ""
+
+
+def _id_only(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("id")
 
 
 def _create_flags(parser: argparse.ArgumentParser) -> None:
@@ -67,44 +71,25 @@ def _create_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("id")
 
 
-def _create(parser: argparse.ArgumentParser) -> None:
-    """Create a container that waits for its start."""
-    _create_flags(parser)
-
-
-def _run(parser: argparse.ArgumentParser) -> None:
-    """Create and start a container, and wait for it to exit."""
+def _run_flags(parser: argparse.ArgumentParser) -> None:
     _create_flags(parser)
     parser.add_argument("--detach", "-d", action="store_true", help="do not wait")
     parser.add_argument("--keep", action="store_true", help="do not delete the container when it exits")
     parser.add_argument("--no-subreaper", action="store_true", help=argparse.SUPPRESS)
 
 
-def _start(parser: argparse.ArgumentParser) -> None:
-    """Execute the program of a created container."""
-    parser.add_argument("id")
-
-
-def _state(parser: argparse.ArgumentParser) -> None:
-    """Show the state of a container."""
-    parser.add_argument("id")
-
-
-def _kill(parser: argparse.ArgumentParser) -> None:
-    """Send a signal to a container's first process."""
+def _kill_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--all", "-a", action="store_true", help="send it to every process")
     parser.add_argument("id")
     parser.add_argument("signal", nargs="?", default="SIGTERM")
 
 
-def _delete(parser: argparse.ArgumentParser) -> None:
-    """Remove a stopped container."""
+def _delete_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--force", "-f", action="store_true", help="kill it first; ignore a missing container")
     parser.add_argument("id")
 
 
-def _exec(parser: argparse.ArgumentParser) -> None:
-    """Execute another program in a running container."""
+def _exec_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--console-socket", type=_path, default="")
     parser.add_argument("--pid-file", type=_path, default="")
     parser.add_argument("--cwd", default="")
@@ -125,61 +110,54 @@ def _exec(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("args", nargs=argparse.REMAINDER)
 
 
-def _ps(parser: argparse.ArgumentParser) -> None:
-    """Show the processes of a container."""
+def _ps_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--format", "-f", choices=("table", "json"), default="table")
     parser.add_argument("id")
     parser.add_argument("options", nargs=argparse.REMAINDER)
 
 
-def _events(parser: argparse.ArgumentParser) -> None:
-    """Show a container's resource usage and OOM events."""
+def _events_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--interval", default="5s")
     parser.add_argument("--stats", action="store_true", help="show the statistics once and exit")
     parser.add_argument("id")
 
 
-def _pause(parser: argparse.ArgumentParser) -> None:
-    """Suspend all processes of a container."""
-    parser.add_argument("id")
-
-
-def _resume(parser: argparse.ArgumentParser) -> None:
-    """Resume a paused container."""
-    parser.add_argument("id")
-
-
-def _update(parser: argparse.ArgumentParser) -> None:
-    """Change the limits of a container."""
+def _update_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--resources", "-r", default="", help="file with a resources object, - for standard input")
     for name in commands.UPDATE_FLAGS:
         parser.add_argument(f"--{name}", default=None)
     parser.add_argument("id")
 
 
-def _list(parser: argparse.ArgumentParser) -> None:
-    """List containers."""
+def _list_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--format", "-f", choices=("table", "json"), default="table")
     parser.add_argument("--quiet", "-q", action="store_true")
 
 
-def _spec(parser: argparse.ArgumentParser) -> None:
-    """Write an example config.json."""
+def _spec_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--bundle", "-b", type=Path, default=Path())
     parser.add_argument(
         "--rootless", action="store_true", dest="rootless_spec", help="generate a config for a rootless container"
     )
 
 
-def _features(_parser: argparse.ArgumentParser) -> None:
-    """Show the features that this runtime supports."""
-
-
-_COMMANDS = {
-    "create": _create, "start": _start, "state": _state, "kill": _kill, "delete": _delete, "run": _run,
-    "exec": _exec, "ps": _ps, "events": _events, "pause": _pause, "resume": _resume, "update": _update,
-    "list": _list, "spec": _spec, "features": _features,
-}  # fmt: skip
+_COMMANDS: dict[str, tuple[Callable[[argparse.ArgumentParser], None], str]] = {
+    "create": (_create_flags, "Create a container that waits for its start."),
+    "start": (_id_only, "Execute the program of a created container."),
+    "state": (_id_only, "Show the state of a container."),
+    "kill": (_kill_flags, "Send a signal to a container's first process."),
+    "delete": (_delete_flags, "Remove a stopped container."),
+    "run": (_run_flags, "Create and start a container, and wait for it to exit."),
+    "exec": (_exec_flags, "Execute another program in a running container."),
+    "ps": (_ps_flags, "Show the processes of a container."),
+    "events": (_events_flags, "Show a container's resource usage and OOM events."),
+    "pause": (_id_only, "Suspend all processes of a container."),
+    "resume": (_id_only, "Resume a paused container."),
+    "update": (_update_flags, "Change the limits of a container."),
+    "list": (_list_flags, "List containers."),
+    "spec": (_spec_flags, "Write an example config.json."),
+    "features": (lambda _parser: None, "Show the features that this runtime supports."),
+}
 
 if __name__ == "__main__":
     main()
