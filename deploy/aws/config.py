@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from pyswarm.common.values.cloud_registries import CloudRegistry, parse_cloud_registry
 from pyswarm.deploy.aws.slots import PORT_SLOTS
-from pyswarm.deploy.machines.cloud_options import Access, Ports, access_of, registries_of
+from pyswarm.deploy.machines.cloud_options import Access, access_of, check_key_type, registries_of
 from pyswarm.deploy.machines.interface import Artefact, DeployError, DesiredCluster, Options
 from pyswarm.deploy.machines.package_requirements import DEBIAN_12, DEBIAN_13, UBUNTU_24_04, UBUNTU_26_04, Distribution
 
@@ -155,18 +155,14 @@ def _check_template_limits(access: Access, worker_sizes: Sequence[str]) -> None:
     for ports in access.published:
         if reserved := [port for port in _RESERVED_PORTS[ports.protocol] if ports.first <= port <= ports.last]:
             raise DeployError(
-                f"--publish {port_text(ports)} would open {reserved[0]}, which is reserved for ssh or cluster traffic",
+                f"--publish {ports} would open {reserved[0]}, which is reserved for ssh or cluster traffic",
                 remedy="Publish the ports below and above it as separate ranges.",
             )
         if access.has_load_balancer and ports.first != ports.last:
             raise DeployError(
-                f"a Network Load Balancer forwards single ports, not the range {port_text(ports)}",
+                f"a Network Load Balancer forwards single ports, not the range {ports}",
                 remedy=f"Give --publish for each port, up to {PORT_SLOTS} times, or pass --no-load-balancer.",
             )
-
-
-def port_text(ports: Ports) -> str:
-    return f"{ports.first}{f'-{ports.last}' if ports.last != ports.first else ''}/{ports.protocol}"
 
 
 def parameters_of(config: AwsConfig, desired: DesiredCluster, *, package_url: str) -> dict[str, str]:
@@ -182,7 +178,7 @@ def parameters_of(config: AwsConfig, desired: DesiredCluster, *, package_url: st
         "DiskGiB": str(config.disk_gib),
         **_numbered("WorkerSize", config.worker_sizes, _SLOTS["worker-size"]),
         **_numbered("AdminFrom", access.admin_from, _SLOTS["admin-from"]),
-        **_numbered("Publish", [port_text(item) for item in access.published], _SLOTS["publish"]),
+        **_numbered("Publish", [str(item) for item in access.published], _SLOTS["publish"]),
         **_numbered("PublishFrom", access.publish_from, _SLOTS["publish-from"]),
         **_numbered("Listener", _listeners(access), PORT_SLOTS),
         "Registries": ",".join(item.host for item in config.registries),
@@ -211,11 +207,7 @@ def _repositories_arn(registry: CloudRegistry) -> str:
 
 def immutable_parameters_of(config: AwsConfig, *, zones: Sequence[str], public_key: str) -> dict[str, str]:
     """Return the `IMMUTABLE_PARAMETERS`. With fewer than three zones, some zones get two subnets."""
-    if not public_key.startswith(("ssh-ed25519 ", "ssh-rsa ")):
-        raise DeployError(
-            f"EC2 does not support keys of type {public_key.partition(' ')[0]}",
-            remedy="Create one with `ssh-keygen -t ed25519`.",
-        )
+    check_key_type(public_key, "EC2")
     return {
         "SshPublicKey": public_key,
         "Image": config.image,

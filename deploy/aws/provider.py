@@ -96,7 +96,7 @@ class AwsProvider:
     ) -> list[str]:
         """Check the account's quotas and settings against what is still to be created."""
         active = self._groups.active_counts()
-        to_add = {role: max(count - active[role], 0) for role, count in _counts(desired).items()}
+        to_add = {role: max(count - active[role], 0) for role, count in desired.counts.items()}
         warnings = checks.quota_warnings(
             self._api, options, vcpus, managers=to_add[Role.MANAGER], workers=to_add[Role.WORKER], is_new=state is None
         )
@@ -136,7 +136,7 @@ class AwsProvider:
             state = None
         # If its capacity is lowered, a group chooses by itself which instances to terminate.
         active = self._groups.active_counts()
-        counts = {role: max(count, active[role]) for role, count in _counts(desired).items()}
+        counts = {role: max(count, active[role]) for role, count in desired.counts.items()}
         desired = replace(desired, managers=counts[Role.MANAGER], workers=counts[Role.WORKER])
         self._deploy(desired, state)
 
@@ -145,7 +145,7 @@ class AwsProvider:
 
     def remove(self, machines: Sequence[Machine], desired: DesiredCluster) -> None:
         state = self._wait_until_idle()
-        self._groups.terminate(machines, down_to=_counts(desired))
+        self._groups.terminate(machines, down_to=desired.counts)
         if state is not None:
             self._deploy(desired, state)
 
@@ -192,7 +192,7 @@ class AwsProvider:
             self._wait_for_success(self._stack.create(template, parameters))
         elif self._stack.update(state, template, parameters):
             self._wait_for_success(state.id)
-        self._groups.set_desired_capacity(_counts(desired))
+        self._groups.set_desired_capacity(desired.counts)
 
     def _wait_until_idle(self) -> StackState | None:
         """Wait for an operation that an interrupted command started. A failed creation is reported, not retried."""
@@ -292,10 +292,6 @@ class AwsProvider:
     def _user(self) -> str:
         state = self._stack.state()
         return config.user_of(state.parameters["Image"] if state else "")
-
-
-def _counts(desired: DesiredCluster) -> dict[Role, int]:
-    return {Role.MANAGER: desired.managers, Role.WORKER: desired.workers}
 
 
 def _tagged_resources(api: AwsApi, stack: str) -> list[str]:

@@ -38,6 +38,9 @@ class Ports:
     last: int
     protocol: str
 
+    def __str__(self) -> str:
+        return f"{self.first}{f'-{self.last}' if self.last != self.first else ''}/{self.protocol}"
+
 
 @dataclass(frozen=True)
 class Access:
@@ -45,6 +48,14 @@ class Access:
     published: tuple[Ports, ...]
     publish_from: tuple[str, ...]
     has_load_balancer: bool = False
+
+
+def check_key_type(public_key: str, cloud: str) -> None:
+    if not public_key.startswith(("ssh-ed25519 ", "ssh-rsa ")):
+        raise DeployError(
+            f"{cloud} does not support keys of type {public_key.partition(' ')[0]}",
+            remedy="Create one with `ssh-keygen -t ed25519`.",
+        )
 
 
 def access_of(options: Options) -> Access:

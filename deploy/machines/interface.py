@@ -73,6 +73,10 @@ class DesiredCluster:
     artefact: Artefact | None
     """None only if the spec does not set `needs_package`."""
 
+    @property
+    def counts(self) -> dict[Role, int]:
+        return {Role.MANAGER: self.managers, Role.WORKER: self.workers}
+
 
 class MachineState(StrEnum):
     STARTING = "starting"

@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pyswarm.common.values.cloud_registries import parse_cloud_registry
-from pyswarm.deploy.machines.cloud_options import Access, Ports, access_of, registries_of
+from pyswarm.deploy.machines.cloud_options import Access, Ports, access_of, check_key_type, registries_of
 from pyswarm.deploy.machines.interface import Artefact, DeployError, DesiredCluster, Options, Role
 from pyswarm.proto.errors import InvalidArgument
 
@@ -98,21 +98,13 @@ def _require(condition: object, option: str, text: str, remedy: str) -> None:
         raise DeployError(f"invalid --{option} {text!r}", remedy=remedy)
 
 
-def count_of(desired: DesiredCluster, role: Role) -> int:
-    return desired.managers if role is Role.MANAGER else desired.workers
-
-
 def blob_name(artefact: Artefact) -> str:
     return artefact.sha256 + (".deb" if artefact.is_deb else ".tar.gz")
 
 
 def parameters_of(config: AzureConfig, desired: DesiredCluster, *, public_key: str) -> dict[str, Any]:
     assert desired.artefact is not None
-    if not public_key.startswith(("ssh-ed25519 ", "ssh-rsa ")):
-        raise DeployError(
-            f"Azure does not support keys of type {public_key.split()[0]}",
-            remedy="Create one with `ssh-keygen -t ed25519`.",
-        )
+    check_key_type(public_key, "Azure")
     if desired.workers > WORKERS_MAX:
         raise DeployError(f"too many workers for a scale set: {desired.workers}", remedy=f"Use at most {WORKERS_MAX}.")
     url = urlsplit(desired.artefact.url)

@@ -16,7 +16,7 @@ from pyswarm.deploy.azure.provider import (
     subscription,
     token_claims,
 )
-from pyswarm.deploy.azure.provider.config import AzureConfig, count_of, parameters_of, parse_config, subscription_of
+from pyswarm.deploy.azure.provider.config import AzureConfig, parameters_of, parse_config, subscription_of
 from pyswarm.deploy.azure.provider.errors import at
 from pyswarm.deploy.azure.provider.group import ResourceGroup
 from pyswarm.deploy.azure.provider.rest import MANAGEMENT, RestClient
@@ -68,7 +68,7 @@ class AzureProvider:
         group, existing = self._group, scale_sets.scale_sets(self._group)
         _check_immutable_settings(config, existing)
         customizations.parameters(group, existing)
-        missing = {role: count_of(desired, role) - _capacity(existing.get(role)) for role in Role}
+        missing = {role: desired.counts[role] - _capacity(existing.get(role)) for role in Role}
         resized = {role for role, vmss in existing.items() if at(vmss, "sku", "name") != config.size_of(role)}
         new = {role: max(count, 0) for role, count in missing.items() if count > 0 or role in resized}
         warnings = subscription.check_machines(group, config, new, package_name=desired.artefact.name) if new else []
@@ -95,9 +95,7 @@ class AzureProvider:
             "two key vaults and a storage account",
             f"allow ssh from {', '.join(access.admin_from)}",
         ]
-        for entry in access.published:
-            ports = entry.first if entry.first == entry.last else f"{entry.first}-{entry.last}"
-            lines.append(f"allow {ports}/{entry.protocol} from {', '.join(access.publish_from)}")
+        lines += [f"allow {ports} from {', '.join(access.publish_from)}" for ports in access.published]
         if address := load_balancer.address(group):
             lines.append(f"{'keep' if access.has_load_balancer else 'delete'} the load balancer at {address}")
         elif access.has_load_balancer:
@@ -108,7 +106,7 @@ class AzureProvider:
             lines.append(f"upload {desired.artefact.name} to a private blob")
         where = f"zones {', '.join(config.zones)}" if config.zones else "no zone"
         for role in Role:
-            if (count := count_of(desired, role) - _capacity(existing.get(role))) > 0:
+            if (count := desired.counts[role] - _capacity(existing.get(role))) > 0:
                 spot = " (spot)" if config.is_spot and role is Role.WORKER else ""
                 lines.append(
                     f"add {count} {config.size_of(role)}{spot} to the scale set {desired.name}-{role}s, in {where}"
@@ -128,7 +126,7 @@ class AzureProvider:
         scale_sets.delete_failed(group)
         # Never lower the capacity here: Azure would choose which machines to delete. `remove` deletes specific ones.
         existing = scale_sets.scale_sets(group)
-        counts = {f"{role}s": max(count_of(desired, role), _capacity(existing.get(role))) for role in Role}
+        counts = {f"{role}s": max(desired.counts[role], _capacity(existing.get(role))) for role in Role}
         parameters = {**parameters_of(config, desired, public_key=public_key), **counts, "generation": generation}
         parameters |= customizations.parameters(group, existing)
         needs_upload = desired.artefact.file is not None and not package.is_uploaded(group, desired.artefact)

@@ -16,7 +16,7 @@ from pyswarm.deploy.machines.commands import shared
 from pyswarm.deploy.machines.interface import DeployError, Role
 from pyswarm.deploy.machines.steps.cluster import Cluster, first_manager, machine_named, no_manager_error
 from pyswarm.deploy.machines.steps.deployment import run_parallel
-from pyswarm.deploy.machines.steps.policy import active_members, desired_count, validate_counts
+from pyswarm.deploy.machines.steps.policy import active_members, validate_counts
 from pyswarm.deploy.machines.steps.polling import log_of
 from pyswarm.deploy.machines.steps.prices import price_text
 
@@ -56,9 +56,7 @@ def status(name: str | None, format_: str, quiet: bool) -> None:
         raise no_manager_error(cluster_state)
     ready = {role: sum(m.is_ready for m in active_members(cluster_state.members, role)) for role in Role}
     if shortfalls := [
-        f"{n} of {desired_count(record.desired, role)} {role}s"
-        for role, n in ready.items()
-        if n < desired_count(record.desired, role)
+        f"{n} of {record.desired.counts[role]} {role}s" for role, n in ready.items() if n < record.desired.counts[role]
     ]:
         raise DeployError(
             f"only {' and '.join(shortfalls)} are ready",

@@ -17,7 +17,7 @@ from pyswarm.deploy.machines.steps.cluster import Cluster, no_manager_error
 from pyswarm.deploy.machines.steps.cluster_state import ClusterState, cluster_state_of, parse_json_lines
 from pyswarm.deploy.machines.steps.decommission import decommission
 from pyswarm.deploy.machines.steps.deployment import Deployment, checked_output, run_parallel
-from pyswarm.deploy.machines.steps.policy import active_members, desired_count, surplus, validate_counts
+from pyswarm.deploy.machines.steps.policy import active_members, surplus, validate_counts
 from pyswarm.deploy.machines.steps.polling import wait_until_ready
 from pyswarm.deploy.machines.steps.prices import price_text
 from pyswarm.proto.errors import Unreachable
@@ -142,7 +142,7 @@ def _including_removed(desired: DesiredCluster, current: ClusterState, to_remove
     """Return an interim desired state that still counts `to_remove`, so that the provider deletes no machine."""
     if not to_remove:
         return desired
-    managers, workers = (max(desired_count(desired, role), len(active_members(current.members, role))) for role in Role)
+    managers, workers = (max(desired.counts[role], len(active_members(current.members, role))) for role in Role)
     return replace(desired, managers=managers, workers=workers)
 
 

@@ -23,10 +23,6 @@ def validate_counts(desired: DesiredCluster) -> None:
         raise DeployError(f"invalid number of workers ({desired.workers})", remedy=f"Use 0 to {WORKERS_MAX}.")
 
 
-def desired_count(desired: DesiredCluster, role: Role) -> int:
-    return desired.managers if role is Role.MANAGER else desired.workers
-
-
 def active_members(members: Sequence[Member], role: Role) -> list[Member]:
     """Return the members of a role that the provider is not already terminating."""
     return [m for m in members if m.machine.role is role and m.machine.state is not MachineState.LEAVING]
@@ -34,9 +30,7 @@ def active_members(members: Sequence[Member], role: Role) -> list[Member]:
 
 def surplus(members: Sequence[Member], desired: DesiredCluster) -> list[Member]:
     """Return the members to remove in order to reach the desired counts."""
-    return [
-        m for role in Role for m in _pick_for_removal(active_members(members, role), keep=desired_count(desired, role))
-    ]
+    return [m for role in Role for m in _pick_for_removal(active_members(members, role), keep=desired.counts[role])]
 
 
 def _pick_for_removal(members: Sequence[Member], *, keep: int) -> list[Member]:

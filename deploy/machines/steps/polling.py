@@ -7,7 +7,7 @@ from pyswarm.deploy.machines.shells import run_script
 from pyswarm.deploy.machines.steps.cluster import Cluster
 from pyswarm.deploy.machines.steps.cluster_state import ClusterState
 from pyswarm.deploy.machines.steps.deployment import RETRY_REMEDY, Deployment
-from pyswarm.deploy.machines.steps.policy import active_members, desired_count
+from pyswarm.deploy.machines.steps.policy import active_members
 from pyswarm.proto.errors import SwarmError, Unreachable
 
 _FIRST_PAUSE_SECONDS = 0.2
@@ -60,12 +60,10 @@ def wait_until_ready(
                 if machine not in reported:
                     reported.add(machine)
                     deployment.report(f"{machine}: ready")
-            if len(ready) < desired_count(desired, role):
+            if len(ready) < desired.counts[role]:
                 reason = "its node's state is unknown" if cluster_state.query_error else ""
                 pending |= {m.machine.id: reason or m.not_ready_reason for m in members if not m.is_ready}
-                pending |= {
-                    f"{role} {n + 1}": "there is no machine" for n in range(len(members), desired_count(desired, role))
-                }
+                pending |= {f"{role} {n + 1}": "there is no machine" for n in range(len(members), desired.counts[role])}
         return pending
 
     wait_until(deployment, get_pending)
