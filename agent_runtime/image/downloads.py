@@ -6,12 +6,13 @@ Peers can read a layer from its spool while it is still arriving. `transfers.py`
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
 from pyswarm.agent_runtime.image.spool import Spool
 from pyswarm.agent_runtime.image.transfers import LayerTransfers, Transfer
+from pyswarm.proto.v1 import runtime_pb2 as pb
 
 T = TypeVar("T")
 
@@ -79,3 +80,38 @@ class ActiveDownloads:
             if not lists[key]:
                 del lists[key]
             self._changed.set()
+
+
+Progress = Callable[[pb.PullProgress], None]
+
+
+@dataclass
+class _Topic:
+    subscribers: list[Progress] = field(default_factory=list)
+    latest: pb.PullProgress | None = None
+
+    def publish(self, progress: pb.PullProgress) -> None:
+        self.latest = progress
+        for subscriber in self.subscribers:
+            subscriber(progress)
+
+
+class SharedProgress:
+    """Lets pulls that are queued behind another pull of the same image see its progress."""
+
+    def __init__(self) -> None:
+        self._topics: dict[str, _Topic] = {}
+
+    @contextmanager
+    def subscribe(self, key: str, subscriber: Progress) -> Iterator[Progress]:
+        """Yield a function that reports to all subscribers of `key`. A new one first gets the latest report."""
+        topic = self._topics.setdefault(key, _Topic())
+        if topic.latest is not None:
+            subscriber(topic.latest)
+        topic.subscribers.append(subscriber)
+        try:
+            yield topic.publish
+        finally:
+            topic.subscribers.remove(subscriber)
+            if not topic.subscribers:
+                del self._topics[key]

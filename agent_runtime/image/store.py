@@ -21,14 +21,13 @@ from pyswarm.agent_runtime.image.archive import load as archive
 from pyswarm.agent_runtime.image.archive.save import rechunked, save_images
 from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
-from pyswarm.agent_runtime.image.downloads import ActiveDownloads
+from pyswarm.agent_runtime.image.downloads import ActiveDownloads, Progress, SharedProgress
 from pyswarm.agent_runtime.image.exchange import Exchange
 from pyswarm.agent_runtime.image.gc.holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.in_use import ImageInUse
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
-from pyswarm.agent_runtime.image.registry.shared_progress import Progress, SharedProgress
 from pyswarm.agent_runtime.image.writer import ImageWriter, image_name
 from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
