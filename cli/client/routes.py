@@ -98,5 +98,5 @@ def _report(status: pb.RouteStatus) -> RouteReport:
         status.is_pending,
         published_port=status.published_port,
         traffic=tuple(from_message(item, RouteTraffic) for item in status.traffic),
-        outage=status.outage,
+        outage=status.outage if status.HasField("outage") else None,
     )

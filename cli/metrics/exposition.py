@@ -215,7 +215,8 @@ def _add_routes(series: _Series, overview: RouteOverview) -> None:
         path_type = "exact" if route.is_exact_path else "prefix"
         labels = route.host or ANY_HOST, route.path or "/", path_type, route.protocol, report.service_name
         series.add("route_info", 1, *labels)
-        series.add("route_up", not report.outage, *labels)
+        if report.outage is not None:
+            series.add("route_up", not report.outage, *labels)
         for traffic in report.traffic:
             _add_request_counts(series, traffic.total, *labels, traffic.task_id)
     for task in overview.proxy_tasks:

@@ -107,7 +107,7 @@ def _routes(view: ClusterView, request: Request, overview: RouteOverview) -> h.N
 
 
 def _backend_problem(report: RouteReport) -> str:
-    return report.port_problem.replace("\n", ". ") or report.outage
+    return report.port_problem.replace("\n", ". ") or report.outage or ""
 
 
 def _row(report: RouteReport, now: float) -> h.Node:

@@ -45,7 +45,8 @@ class RouteReport(Struct, frozen=True):
     is_pending: bool = False
     published_port: int = 0
     traffic: tuple[RouteTraffic, ...] = ()
-    outage: str = ""
+    outage: str | None = ""
+    """Why no task serves the route. None from managers up to 0.4.0, which do not know."""
     """Why no task serves the route, if none does."""
 
     @property
@@ -174,7 +175,7 @@ def route_row(report: RouteReport, now: float) -> Row:
         "Error": certificate.error,
         "Remedy": certificate_remedy(report, now),
         "PortProblem": report.port_problem.partition("\n")[0],
-        "Outage": report.outage,
+        "Outage": report.outage or "",
         "Options": ", ".join(format_options(route.options)),
         **traffic_row(report.traffic),
     }

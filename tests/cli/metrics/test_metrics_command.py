@@ -9,6 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 from lib.builders import FakeClock
+from lib.network.cluster import wait_until
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import make_ca
 from lib.timeouts import eventually
@@ -44,7 +45,7 @@ def test_scopes_failures_and_a_lost_quorum(pyswarm: Any):
         failed = TaskStatus(TaskState.FAILED)
         task_id = next(cluster.snapshot.tasks()).id
         cluster.do(leader.writer.update(lambda s: Plan((Update(replace(s.task(task_id), status=failed)),))))
-        cluster.do(eventually(lambda: bool(leader._counters.outcomes.failures)))
+        assert wait_until(lambda: 1 in values(pyswarm.ok("metrics"), "service_task_failures_total"))
         text = pyswarm.ok("metrics")
         assert values(text, "service_task_failures_total") == [0, 1]
         assert (values(text, "manager_is_leader"), values(text, "manager_has_leader")) == ([0, 1], [1, 1])
