@@ -138,6 +138,16 @@ def test_the_rules_see_imports_inside_functions() -> None:
     assert {"asyncio", "immutables", "msgspec", "logging"} <= {top_level(n) for n in reached}
 
 
+def test_few_imports_are_inside_functions() -> None:
+    """Only a whole feature is loaded on first use (decision 226)."""
+    deferred = 0
+    for file in product_files():
+        indented = [n.lineno for n in nodes_of(file) if isinstance(n, ast.Import | ast.ImportFrom) and n.col_offset]
+        functions = [n for n in nodes_of(file) if indented and isinstance(n, ast.FunctionDef | ast.AsyncFunctionDef)]
+        deferred += sum(any(f.lineno < line <= f.end_lineno for f in functions) for line in indented)
+    assert 0 < deferred <= 150
+
+
 def test_there_are_no_import_cycles() -> None:
     """Imports inside functions count too. `prepare` raises CycleError with the modules of a cycle."""
     graph = {module: {name for name, _ in imports_of(file)} - {module} for module, file in modules().items()}
