@@ -304,7 +304,7 @@ def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
     _check_container_connectivity(walk)
 
 
-@pytest.mark.parametrize("versions", [FORMAT_3_RELEASE], indirect=True)
+@pytest.mark.parametrize("versions", [FORMAT_3_RELEASE, FORMAT_4_RELEASE], ids=["format_3", "format_4"], indirect=True)
 @pytest.mark.parametrize("order", ["m1 m2 m3 w1", "w1 m3 m2 m1"], ids=["managers_first", "worker_first"])
 def test_a_route_and_a_cluster_volume_keep_serving_during_the_upgrade(walk: UpgradeScenario, order: str) -> None:
     cluster, hosts, routes = walk.cluster, order.split(), RouteLab(walk.cluster)
