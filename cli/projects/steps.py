@@ -95,8 +95,10 @@ def _template_at(service: Service, tasks: TaskList, at: float) -> TaskSpec:
     """Return what the service ran at that time or, if the task history does not reach so far back, soon after it."""
     known = [task for task in tasks.tasks if task.service_id == service.id and task.revision_id in tasks.revisions]
     earlier = [task for task in known if task.created_at <= at]
+    # A failed update may have left the old task running, although its own task is newer.
+    present = [task for task in earlier if task.is_live or task.status.timestamp > at]
     age = attrgetter("created_at")
-    task = max(earlier, key=age, default=None) or min(known, key=age, default=None)
+    task = max(present or earlier, key=age, default=None) or min(known, key=age, default=None)
     return service.spec.task_template if task is None else tasks.revisions[task.revision_id].task_template
 
 

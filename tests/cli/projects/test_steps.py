@@ -26,13 +26,17 @@ OTHERS = [
 ALL = {"db", "pool", "migrate", "web", "proxy"}
 
 
-def reason(planned, history, *, created_at=0.0):
-    """`history` has the database's specs, by the times at which a task was created with each."""
+def reason(planned, history, *, created_at=0.0, rejected=()):
+    """`history` has the database's specs, by the times at which a task was created with each.
+
+    The tasks that were created at the times in `rejected` never ran.
+    """
     deployed = {spec.name: a_service(spec.name, spec=spec) for spec in OTHERS}
     tasks, revisions = [a_task("m", service="migrate", state=TaskState.COMPLETE, since=MIGRATED_AT)], {}
     for version, (at, spec) in enumerate(history.items(), start=1):
         deployed["db"] = replace(a_service("db", spec=spec, spec_version=version), created_at=created_at)
-        tasks.append(a_task(f"db{version}", service=deployed["db"], created_at=at))
+        state = TaskState.REJECTED if at in rejected else TaskState.RUNNING
+        tasks.append(a_task(f"db{version}", service=deployed["db"], state=state, since=at, created_at=at))
         revisions[tasks[-1].revision_id] = a_revision(deployed["db"])
     task_list = TaskList(tuple(tasks), revisions, {}, {})
     return outdated_steps(["migrate"], [planned, *OTHERS], deployed, task_list).get("migrate")
@@ -58,6 +62,10 @@ def test_a_step_runs_again_when_a_dependency_is_new_or_has_other_data(planned, h
 
 def test_a_step_runs_again_after_an_earlier_command_has_created_its_dependency():
     assert reason(database(), {200: database()}, created_at=MIGRATED_AT + 1) == "db is new"
+
+
+def test_a_failed_update_that_has_left_the_old_task_running_does_not_make_a_step_run_again():
+    assert reason(database(), {1: database(), 50: database("new")}, rejected={50}) is None
 
 
 def stages(changed, *, unfinished=(), existing=ALL, recreated=()):
