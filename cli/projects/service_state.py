@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate
 from pyswarm.cli.progress.watch import Watch, is_listening, watched_until
-from pyswarm.common.rules.slot_health import STABLE_SECONDS, is_ready
+from pyswarm.common.rules.slot_health import STABLE_SECONDS, is_periodic, is_ready, stable_at
 from pyswarm.proto.model.health import HealthReason, ServiceHealth
 from pyswarm.proto.model.objects import Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
@@ -46,7 +46,7 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     current = [task for task in tasks if task.spec_version == service.spec_version]
     ready = {task.id: watched_until(service, task, THOROUGH) for task in tasks if is_ready(task)}
     passed = frozenset(id for id, until in ready.items() if until <= observation.assessed_at)
-    is_proven = any(task.id in passed or _has_worked(task) for task in current)
+    is_proven = any(task.id in passed or _has_worked(service, task, observation.assessed_at) for task in current)
     # A task that was only moved, or started again after a reboot, needs no watching.
     exempt = frozenset(ready) if is_proven and not facts.is_restarting else passed
     goal = Goal(service.id, service.spec.name, watch=replace(THOROUGH, exempt_ids=exempt), must_complete=must_complete)
@@ -98,10 +98,14 @@ def were_rolled_back(
     )
 
 
-def _has_worked(task: Task) -> bool:
-    """Whether an earlier task ran until it was told to stop, or for long before it exited."""
-    if task.is_live or not task.status.running_at:
+def _has_worked(service: Service, task: Task, now: float) -> bool:
+    """Whether a task has run for long, even if it is not ready now, or until it was meant to end."""
+    if not task.status.running_at:
         return False
+    if task.is_live:
+        return now >= stable_at(task)
+    if task.state is TaskState.COMPLETE and is_periodic(service):
+        return True
     has_exited = task.state in (TaskState.FAILED, TaskState.COMPLETE)
     return not has_exited or task.status.timestamp - task.status.running_at >= STABLE_SECONDS
 

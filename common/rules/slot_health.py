@@ -111,7 +111,7 @@ def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
     oldest = exits[-1] if exits else task
     is_cut_off = oldest is tasks[0]
     follows_exit = is_cut_off and oldest.start_after > oldest.created_at > 0
-    crashes += follows_exit and crashes == len(exits) and not _is_periodic(service)
+    crashes += follows_exit and crashes == len(exits) and not is_periodic(service)
     return Restarts(tuple(exits), crashes, is_minimum=follows_exit or (is_cut_off and oldest.attempt > 0))
 
 
@@ -158,7 +158,7 @@ def _waiting_state(
     if task.state is TaskState.RUNNING and task.status.is_shut:
         state = HealthState.STARTING if waited_seconds < STARTING_SECONDS else HealthState.DOWN
         return state, HealthReason.NOT_READY, max(since, task.updated_at)
-    if previous.state is TaskState.COMPLETE and _is_periodic(service) and now < task.start_after:
+    if previous.state is TaskState.COMPLETE and is_periodic(service) and now < task.start_after:
         return HealthState.COMPLETED, HealthReason.SCHEDULED, previous.status.timestamp
     since = restarts.exits[0].status.timestamp if restarts.exits else since
     if task.state <= TaskState.PENDING and waited_seconds >= PENDING_SECONDS and not waits_for_volume_operation(task):
@@ -176,7 +176,7 @@ def _waiting_state(
 def _was_unplanned_exit(service: Service, task: Task) -> bool:
     """A program that should keep running, but exits with status 0, is restarted like one that fails."""
     if task.state is TaskState.COMPLETE:
-        return _restarts_after_success(service) and not _is_periodic(service)
+        return _restarts_after_success(service) and not is_periodic(service)
     return task.state.is_failure
 
 
@@ -185,7 +185,7 @@ def _restarts_after_success(service: Service) -> bool:
     return condition in (RestartCondition.ANY, RestartCondition.UNSET) and not service.spec.mode.is_job
 
 
-def _is_periodic(service: Service) -> bool:
+def is_periodic(service: Service) -> bool:
     """Whether the service imitates a scheduled job, with a restart delay such as `24h`."""
     return service.spec.task_template.restart_policy.delay_seconds > STABLE_SECONDS
 

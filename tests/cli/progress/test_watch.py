@@ -219,3 +219,18 @@ def test_an_update_that_has_worked_is_not_blamed_for_later_crashes() -> None:
 
     state = state_of(observed(WEB, history, 518, is_update=True))
     assert (state.is_settled, state.has_unfinished_update) == (False, False)
+
+
+def test_an_update_that_has_worked_is_not_blamed_when_its_first_task_is_no_longer_ready() -> None:
+    history = runs(is_checked=True, is_shut=True)
+    assert state_of(observed(WEB, history, 20, is_update=True)).has_unfinished_update
+    state = state_of(observed(WEB, history, 86400, is_update=True))
+    assert (state.is_settled, state.has_unfinished_update) == (False, False)
+
+
+def test_the_update_of_a_periodic_service_is_not_blamed_for_a_later_run() -> None:
+    daily = a_service("web", spec_version=2, restart=RestartPolicy(RestartCondition.ANY, delay_seconds=86400))
+    waiting = a_task("next", service=WEB, state=TaskState.READY, created_at=START + 86412, start_after=START + 172812)
+    tasks = [ended(started(0), 10, TaskState.COMPLETE), ended(started(86410), 86412), waiting]
+    state = state_of(observed(daily, lambda _: tasks, 90000, is_update=True))
+    assert (state.is_settled, state.has_unfinished_update) == (False, False)
