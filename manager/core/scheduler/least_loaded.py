@@ -16,17 +16,13 @@ from msgspec.structs import replace
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.core.scheduler.filters import has_capacity, passes_fixed_filters
+from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.pool import Pool
-from pyswarm.manager.core.scheduler.refusals import Refusals
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.proto.model.objects import Revision, Task
-from pyswarm.proto.model.reasons import Why
 from pyswarm.proto.model.spec import Placement
-
-PlacementResult = tuple[Task, str, Why]
-"""A task, the id of its node or "", and the reason if it has none."""
 
 OWN_POOL_NODES_MIN: Final = 500
 """A service that runs on this many nodes gets its own pool: checking all of them took milliseconds in each round."""
@@ -70,15 +66,10 @@ def place_fast_path(task: Task, revision: Revision, table: NodeTable) -> str:
 
 
 def place_least_loaded(
-    tasks: Sequence[Task],
-    revision: Revision,
-    table: NodeTable,
-    now: float,
-    refusals: Refusals,
-    affinity_filter: RevisionAffinityFilter | None,
-    own_pool_nodes: int | None = None,
+    tasks: Sequence[Task], group: PlacementGroup, own_pool_nodes: int | None
 ) -> list[PlacementResult]:
-    """Place the tasks, book each placement in the table, and return the result for each task."""
+    """Place and book the tasks in order, until one fits nowhere."""
+    revision, table, now, affinity_filter = group.revision, group.table, group.now, group.affinity_filter
     service_id = revision.service_id
     candidates = _candidate_nodes(revision, table, affinity_filter)
     use_scan = candidates is not None and len(candidates) <= LINEAR_SCAN_NODES_MAX
@@ -95,15 +86,10 @@ def place_least_loaded(
     skipped: list[int] = []
     placed: list[PlacementResult] = []
     for number, task in enumerate(tasks):
-        info = best_node(pool, ranks, distinct_ids, skipped, revision, table, now, affinity_filter, unchecked)
+        info = best_node(pool, ranks, distinct_ids, skipped, group, unchecked)
         if info is None:
-            reason = refusals.record_refusal(revision, affinity_filter)
-            placed += [(unplaced, "", reason) for unplaced in tasks[number:]]
             break
-        table.book(task, info, revision)
-        if affinity_filter is not None:
-            affinity_filter.record_placement(info)
-        placed.append((task, info.node.id, ""))
+        placed.append(group.book(task, info))
         if number + 1 < len(tasks) and (not is_large or info.node.id in distinct_ids):
             distinct_ids.add(info.node.id)
             heapq.heappush(ranks, info.rank(service_id, revision.id, now))
@@ -134,16 +120,14 @@ def best_node(
     ranks: list[Rank],
     distinct_ids: Collection[str],
     skipped: list[int],
-    revision: Revision,
-    table: NodeTable,
-    now: float,
-    affinity_filter: RevisionAffinityFilter | None,
+    group: PlacementGroup,
     unchecked: tuple[str, ...] = (),
 ) -> NodeInfo | None:
     """Return the best node with capacity, or None. Nodes of the pool that cannot take the task are added to `skipped`.
 
     `unchecked` holds the constraints that the pool has not applied, so they are checked here.
     """
+    revision, affinity_filter = group.revision, group.affinity_filter
     while pool is not None and (emptiest := pool.emptiest()) is not None:
         if (
             emptiest.node.id not in distinct_ids
@@ -154,8 +138,8 @@ def best_node(
         skipped.append(pool.skip())
     while ranks:
         rank = heapq.heappop(ranks)
-        info = table.infos[rank[3]]
-        current_rank = info.rank(revision.service_id, revision.id, now)
+        info = group.table.infos[rank[3]]
+        current_rank = info.rank(revision.service_id, revision.id, group.now)
         if current_rank != rank:
             heapq.heappush(ranks, current_rank)
         elif has_capacity(info, revision, affinity_filter):

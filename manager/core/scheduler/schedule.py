@@ -13,10 +13,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
-from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter, affinity_filter_for
+from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.binpack import place_packed
 from pyswarm.manager.core.scheduler.filters import CONDITIONS, condition_type, explain, has_same_reasons, refusal
-from pyswarm.manager.core.scheduler.least_loaded import PlacementResult, place_fast_path, place_least_loaded
+from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
+from pyswarm.manager.core.scheduler.least_loaded import place_fast_path, place_least_loaded
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.core.scheduler.mounts.placement import place_by_mounts, scheduling_order
 from pyswarm.manager.core.scheduler.node_table import NodeTable
@@ -61,11 +62,11 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
             changes.append(Update(replace(tasks[0], updated_at=now, status=assigned, node_id=node_id)))
             continue
         needs_generic = reservations_of(revision.task_template).generic
-        affinity_filter = affinity_filter_for(snapshot, revision, table)
+        group = PlacementGroup(snapshot, revision, table, now, affinity_filter_for(snapshot, revision, table))
         networks = addressed_network_ids(references) if (references := revision.task_template.networks) else ()
         may_be_relocated = mounts_of(revision.task_template) and snapshot.count("volume")
         place = _place_group_with_addresses if networks else _place_group
-        for task, node_id, reason in place(snapshot, tasks, revision, table, now, refusals, affinity_filter):
+        for task, node_id, reason in place(tasks, group, refusals):
             if node_id:
                 placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
                 if task.status.node_condition or may_be_relocated:
@@ -118,94 +119,70 @@ def place_one(
     A caller that places many tasks of a service one by one lowers `own_pool_nodes`, so that the service gets its own
     pool sooner.
     """
-    affinity_filter = affinity_filter_for(snapshot, revision, table)
-    placed = _place_group(
-        snapshot, [task], revision, table, now, Refusals(table), affinity_filter, own_pool_nodes=own_pool_nodes
-    )
-    ((_, node_id, _),) = placed
+    group = PlacementGroup(snapshot, revision, table, now, affinity_filter_for(snapshot, revision, table))
+    ((_, node_id, _),) = _place_group([task], group, Refusals(table), own_pool_nodes=own_pool_nodes)
     return node_id
 
 
 def _place_group_with_addresses(
-    snapshot: Snapshot,
-    tasks: Sequence[Task],
-    revision: Revision,
-    table: NodeTable,
-    now: float,
-    refusals: Refusals,
-    affinity_filter: RevisionAffinityFilter | None,
+    tasks: Sequence[Task], group: PlacementGroup, refusals: Refusals
 ) -> Iterator[PlacementResult]:
     """Like `_place_group`, but places only as many tasks as their networks have free addresses for.
 
     The caller must allocate each placed task's addresses before it takes the next result.
     """
+    snapshot, addresses, networks = group.snapshot, group.table.addresses, group.revision.task_template.networks
     start, available = 0, len(tasks)
     while start < len(tasks):
-        available, scarcest = table.addresses.available(
-            snapshot, revision.task_template.networks, min(available, len(tasks) - start)
-        )
+        available, scarcest = addresses.available(snapshot, networks, min(available, len(tasks) - start))
         if not available:
-            reason = table.addresses.enqueue(snapshot, scarcest, tasks[start:])
+            reason = addresses.enqueue(snapshot, scarcest, tasks[start:])
             yield from [(task, "", reason) for task in tasks[start:]]
             return
         # A task that gets no node leaves its addresses for the next task.
-        yield from _place_group(
-            snapshot, tasks[start : start + available], revision, table, now, refusals, affinity_filter
-        )
+        yield from _place_group(tasks[start : start + available], group, refusals)
         start += available
 
 
 def _place_group(
-    snapshot: Snapshot,
-    tasks: Sequence[Task],
-    revision: Revision,
-    table: NodeTable,
-    now: float,
-    refusals: Refusals,
-    affinity_filter: RevisionAffinityFilter | None,
-    *,
-    own_pool_nodes: int | None = None,
+    tasks: Sequence[Task], group: PlacementGroup, refusals: Refusals, *, own_pool_nodes: int | None = None
 ) -> Iterable[PlacementResult]:
     """Place the tasks, book each placement in the table, and return the result for each task."""
+    revision = group.revision
     by_mounts: list[PlacementResult] = []
     if mounts_of(revision.task_template):
         if has_cluster_mount(revision.task_template):
-            return list(place_on_cluster_volumes(snapshot, tasks, revision, table, affinity_filter))
-        by_mounts = list(place_by_mounts(snapshot, tasks, revision, table, affinity_filter, now))
+            return list(place_on_cluster_volumes(tasks, group))
+        by_mounts = list(place_by_mounts(tasks, group))
         decided = {task.id for task, _, _ in by_mounts}
         tasks = [task for task in tasks if task.id not in decided]
         if not tasks:
             return by_mounts
     if tasks[0].node_id:
-        return [*by_mounts, *_place_bound_tasks(tasks, revision, table, affinity_filter)]
+        return [*by_mounts, *_place_bound_tasks(tasks, group)]
+    if reason := refusals.cached_reason(revision, group.affinity_filter):
+        return [*by_mounts, *[(task, "", reason) for task in tasks]]
     placement = revision.task_template.placement
-    by_strategy: Iterable[PlacementResult]
-    if reason := refusals.cached_reason(revision, affinity_filter):
-        by_strategy = [(task, "", reason) for task in tasks]
-    elif placement.strategy is PlacementStrategy.BINPACK:
-        by_strategy = place_packed(tasks, revision, table, now, refusals, affinity_filter)
+    if placement.strategy is PlacementStrategy.BINPACK:
+        results = place_packed(tasks, group)
     elif placement.preferences:
-        by_strategy = place_spread(tasks, revision, table, now, refusals, affinity_filter)
+        results = place_spread(tasks, group)
     else:
-        by_strategy = place_least_loaded(tasks, revision, table, now, refusals, affinity_filter, own_pool_nodes)
-    return [*by_mounts, *by_strategy] if by_mounts else by_strategy
+        results = place_least_loaded(tasks, group, own_pool_nodes)
+    if unplaced := tasks[len(results) :]:
+        reason = refusals.record_refusal(revision, group.affinity_filter)
+        results += [(task, "", reason) for task in unplaced]
+    return by_mounts + results
 
 
-def _place_bound_tasks(
-    tasks: Sequence[Task], revision: Revision, table: NodeTable, affinity_filter: RevisionAffinityFilter | None
-) -> Iterator[PlacementResult]:
+def _place_bound_tasks(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:
     for task in tasks:
-        info = table.infos.get(task.node_id)
-        reason = (
-            refusal(info, revision, affinity_filter, is_bound_to_node=True)
-            if info is not None
-            else "its node was removed"
-        )
-        if not reason and info is not None:
-            table.book(task, info, revision)
-            if affinity_filter is not None:
-                affinity_filter.record_placement(info)
-        yield task, "" if reason else task.node_id, explain(Counter({reason: 1})) if reason else ""
+        if (info := group.table.infos.get(task.node_id)) is None:
+            yield task, "", explain(Counter({"its node was removed": 1}))
+        elif reason := refusal(info, group.revision, group.affinity_filter, is_bound_to_node=True):
+            yield task, "", explain(Counter({reason: 1}))
+        else:
+            yield group.book(task, info)
 
 
 def _awaited_condition(task: Task, revision: Revision, table: NodeTable) -> str:

@@ -9,27 +9,21 @@ import heapq
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 
-from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.core.scheduler.anti_affinity import label_value
 from pyswarm.manager.core.scheduler.filters import passes_fixed_filters
-from pyswarm.manager.core.scheduler.least_loaded import PlacementResult, best_node, rank_distinct_nodes
+from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
+from pyswarm.manager.core.scheduler.least_loaded import best_node, rank_distinct_nodes
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank
-from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.ranking import Path, Ranking
-from pyswarm.manager.core.scheduler.refusals import Refusals
-from pyswarm.proto.model.objects import Revision, Task
+from pyswarm.proto.model.objects import Task
 
 
 class SpreadPlacer:
     """Places the tasks of one revision, one after the other."""
 
-    def __init__(
-        self, revision: Revision, table: NodeTable, now: float, affinity_filter: RevisionAffinityFilter | None
-    ) -> None:
-        self._revision = revision
-        self._table = table
-        self._now = now
-        self._affinity_filter = affinity_filter
+    def __init__(self, group: PlacementGroup) -> None:
+        self._group = group
+        revision, table, now = group.revision, group.table, group.now
         placement = revision.task_template.placement
         self._preferences = placement.preferences
         self._branches = table.branches(
@@ -54,27 +48,17 @@ class SpreadPlacer:
     def place(self, task: Task) -> str:
         """Return the task's node, "" when there is none, and book the decision."""
         while (branch := self._next_branch()) is not None:
-            info = best_node(
-                self._branches.pools[branch],
-                self._ranks[branch],
-                self._distinct,
-                self._skipped[branch],
-                self._revision,
-                self._table,
-                self._now,
-                self._affinity_filter,
-            )
+            pool = self._branches.pools[branch]
+            info = best_node(pool, self._ranks[branch], self._distinct, self._skipped[branch], self._group)
             if info is None:
                 self._ranking.remove(branch)
                 continue
-            if self._failing is not None and info.is_failing(self._revision.id, self._now):
+            if self._failing is not None and info.is_failing(self._group.revision.id, self._group.now):
                 self._add_candidate(info, branch)
                 self._failing.append(branch)
                 self._ranking.remove(branch)
                 continue
-            self._table.book(task, info, self._revision)
-            if self._affinity_filter is not None:
-                self._affinity_filter.record_placement(info)
+            self._group.book(task, info)
             self._add_load(branch, 1)
             self._add_candidate(info, branch)
             return info.node.id
@@ -104,7 +88,8 @@ class SpreadPlacer:
 
     def _add_candidate(self, info: NodeInfo, branch: Path) -> None:
         self._distinct.add(info.node.id)
-        heapq.heappush(self._ranks[branch], info.rank(self._revision.service_id, self._revision.id, self._now))
+        revision = self._group.revision
+        heapq.heappush(self._ranks[branch], info.rank(revision.service_id, revision.id, self._group.now))
 
     def _branch_of(self, info: NodeInfo) -> Path:
         return tuple([label_value(info.node, key) for key in self._preferences])
@@ -124,22 +109,12 @@ class SpreadPlacer:
             self._load[branch[:depth]] += tasks
 
 
-def place_spread(
-    tasks: Sequence[Task],
-    revision: Revision,
-    table: NodeTable,
-    now: float,
-    refusals: Refusals,
-    affinity_filter: RevisionAffinityFilter | None,
-) -> list[PlacementResult]:
-    """Place the tasks, book each placement in the table, and return the result for each task."""
-    placer = SpreadPlacer(revision, table, now, affinity_filter)
+def place_spread(tasks: Sequence[Task], group: PlacementGroup) -> list[PlacementResult]:
+    """Place and book the tasks in order, until one fits nowhere."""
+    placer = SpreadPlacer(group)
     placed: list[PlacementResult] = []
-    for number, task in enumerate(tasks):
-        node_id = placer.place(task)
-        if not node_id:
-            reason = refusals.record_refusal(revision, affinity_filter)
-            placed += [(unplaced, "", reason) for unplaced in tasks[number:]]
+    for task in tasks:
+        if not (node_id := placer.place(task)):
             break
         placed.append((task, node_id, ""))
     placer.end()

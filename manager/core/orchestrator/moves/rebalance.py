@@ -18,6 +18,7 @@ from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.anti_affinity import label_value
 from pyswarm.manager.core.scheduler.filters import refusal
+from pyswarm.manager.core.scheduler.group import PlacementGroup
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.ranking import Path, Ranking
@@ -198,7 +199,8 @@ class _TrialPlacer:
             )
         if self._spreading is None or self._spreading[0] != revision.id:
             self.end()
-            self._spreading = (revision.id, SpreadPlacer(revision, self._table, self._now, None))
+            group = PlacementGroup(self._snapshot, revision, self._table, self._now, None)
+            self._spreading = (revision.id, SpreadPlacer(group))
         else:
             self._spreading[1].changed(source, -1)
         return self._spreading[1].place(task)

@@ -14,7 +14,7 @@ from pyswarm.common.specs.cluster_volumes import cluster_mounts, cluster_options
 from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.core.scheduler.filters import READY, explain, refusal
-from pyswarm.manager.core.scheduler.least_loaded import PlacementResult
+from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
 from pyswarm.manager.core.scheduler.mounts.holds import converted_volume_wait, hold_of, start_holds
 from pyswarm.manager.core.scheduler.mounts.placement import (
     VolumeNode,
@@ -44,25 +44,16 @@ class VolumeWait(NamedTuple):
     """If the task's volumes are split: one that is on another node, and the name of the node with the others."""
 
 
-def place_on_cluster_volumes(
-    snapshot: Snapshot,
-    tasks: Sequence[Task],
-    revision: Revision,
-    table: NodeTable,
-    affinity_filter: RevisionAffinityFilter | None,
-) -> Iterator[PlacementResult]:
+def place_on_cluster_volumes(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:
     """Yield each task with its node, or with "" and the reason why it waits. The decisions are booked."""
-    placement = ClusterPlacement(snapshot, revision, table, affinity_filter)
+    placement = ClusterPlacement(group.snapshot, group.revision, group.table, group.affinity_filter)
     for task in tasks:
         outcome = placement.node_or_wait(task)
         if isinstance(outcome, VolumeWait):
-            table.writers.wait(task, revision)
+            group.table.writers.wait(task, group.revision)
             yield task, "", outcome.reason
-            continue
-        table.book(task, table.infos[outcome], revision)
-        if affinity_filter is not None:
-            affinity_filter.record_placement(table.infos[outcome])
-        yield task, outcome, ""
+        else:
+            yield group.book(task, group.table.infos[outcome])
 
 
 def local_data_nodes(locations: VolumeLocations, revision: Revision, slot: int) -> tuple[VolumeNode, ...]:

@@ -27,12 +27,11 @@ from pyswarm.common.rules.mount_claims import (
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.core.scheduler.filters import READY, is_ready, refusal
+from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
 from pyswarm.manager.core.scheduler.mounts.holds import VolumeHold, converted_volume_wait, start_holds
 from pyswarm.manager.core.scheduler.mounts.single_node import data_nodes, nodes_by_volume
-from pyswarm.manager.core.scheduler.node_info import NodeInfo, holds_resources
-from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
@@ -53,7 +52,7 @@ from pyswarm.manager.core.volumes.locations import (
 from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocated_volumes, relocation_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
-from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
@@ -116,18 +115,12 @@ def last_tasks_by_slot(snapshot: Snapshot, service_id: str, volumes: frozenset[s
     return by_slot
 
 
-def place_by_mounts(
-    snapshot: Snapshot,
-    tasks: Sequence[Task],
-    revision: Revision,
-    table: NodeTable,
-    affinity_filter: RevisionAffinityFilter | None,
-    now: float,
-) -> Iterator[tuple[Task, str, Why]]:
+def place_by_mounts(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:
     """Yield each task that goes to its data with that node, and each that must wait with "" and the reason.
 
     All others may go to any node. The decisions are booked.
     """
+    snapshot, revision, table, affinity_filter = group.snapshot, group.revision, group.table, group.affinity_filter
     template, service = revision.task_template, snapshot.service(revision.service_id)
     locations = table.writers.locations(snapshot)
     has_data = keeps_data(template) and not tasks[0].node_id
@@ -140,7 +133,7 @@ def place_by_mounts(
     unplaced_slots: set[int | str] = set()
     host_data = None if service is None or tasks[0].node_id else HostDataLocations(snapshot, service.id, service.spec)
     for task in tasks:
-        placed: tuple[Task, str, Why] | None = None
+        placed: PlacementResult | None = None
         slot = task.slot or task.node_id
         holds = start_holds(snapshot, revision, task.slot, locations)
         destination = (
@@ -156,11 +149,11 @@ def place_by_mounts(
             # Overlapping runs of a job. The first is not booked yet, so the table cannot know that it writes.
             placed = task, "", "waits for the earlier task of its slot, which has the same exclusive mount"
         elif destination is not None:
-            placed = _place_with_data(snapshot, task, revision, destination, table, affinity_filter, now)
+            placed = _place_with_data(task, destination, group)
             if placed is None and holds:
                 placed = task, "", holds[0].wait_reason  # the task could otherwise land on a held node
         if placed is None and host_data is not None and (data := host_data.of(task.slot)) is not None:
-            placed = _place_with_host_data(snapshot, task, revision, data, table, affinity_filter, now)
+            placed = _place_with_host_data(task, data, group)
         if placed is None:
             unplaced_slots.add(slot)
         else:
@@ -348,16 +341,9 @@ def locations_text(split: Mapping[str, Mapping[str, str]]) -> str:
     return ", ".join(f"{volume} on {name_list(names.values())}" for volume, names in split.items())
 
 
-def _place_with_data(
-    snapshot: Snapshot,
-    task: Task,
-    revision: Revision,
-    destination: Destination,
-    table: NodeTable,
-    affinity_filter: RevisionAffinityFilter | None,
-    now: float,
-) -> tuple[Task, str, Why] | None:
+def _place_with_data(task: Task, destination: Destination, group: PlacementGroup) -> PlacementResult | None:
     """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
+    snapshot, revision, table, now = group.snapshot, group.revision, group.table, group.now
     waits = destination.is_required and waits_for_data(snapshot, snapshot.service(revision.service_id))
     volume_nodes = destination.volume_nodes
     if not volume_nodes or (not waits and volume_nodes[0].last is not None and volume_nodes[0].last.move is not None):
@@ -368,12 +354,7 @@ def _place_with_data(
         stranded = next((entry for entry in volume_nodes if is_lost(snapshot.node(entry.node_id))), volume_nodes[0])
         problem = f"no node has all of its volumes ({locations_text(destination.split)})"
         return task, "", f"{problem}; {_remedy(snapshot, stranded, revision.service_name)}"
-    reasons = [
-        _data_node_refusal(
-            snapshot, task, volume_node, table.infos.get(volume_node.node_id), revision, table, affinity_filter
-        )
-        for volume_node in volume_nodes
-    ]
+    reasons = [_data_node_refusal(task, volume_node, group) for volume_node in volume_nodes]
     usable = [
         table.infos[volume_node.node_id]
         for volume_node, reason in zip(volume_nodes, reasons, strict=True)
@@ -384,18 +365,15 @@ def _place_with_data(
             usable,
             key=lambda entry: (entry.node.id in table.impaired, entry.rank(revision.service_id, revision.id, now)),
         )
-        table.book(task, info, revision)
-        if affinity_filter is not None:
-            affinity_filter.record_placement(info)
-        return task, info.node.id, ""
+        return group.book(task, info)
     if not waits:
         return None
     name, first = volume_nodes[0].name or volume_nodes[0].node_id, table.infos.get(volume_nodes[0].node_id)
     if (
         first is not None
         and is_ready(first)
-        and affinity_filter is not None
-        and (refused := affinity_filter.mount_refusal(first))
+        and group.affinity_filter is not None
+        and (refused := group.affinity_filter.mount_refusal(first))
     ):
         return task, "", ReasonCode.DATA_NODE.of(node=name, data=f"its volumes: {refused}")
     data = f"its volumes and {reasons[0]}"
@@ -404,22 +382,14 @@ def _place_with_data(
     return task, "", ReasonCode.DATA_NODE.of(node=name, data=data)
 
 
-def _place_with_host_data(
-    snapshot: Snapshot,
-    task: Task,
-    revision: Revision,
-    data: HostData,
-    table: NodeTable,
-    affinity_filter: RevisionAffinityFilter | None,
-    now: float,
-) -> tuple[Task, str, Why] | None:
+def _place_with_host_data(task: Task, data: HostData, group: PlacementGroup) -> PlacementResult | None:
     """Book the task on the node that has its host paths. Return None if that node does not take it."""
+    snapshot, revision, table, now = group.snapshot, group.revision, group.table, group.now
     volume_node = _volume_node(snapshot, "", data.node_id, "", data.last)
     info = table.infos.get(volume_node.node_id)
+    destination = Destination((volume_node,), is_required=False)
     if info is not None and is_awaited(snapshot, info.node.id):
-        placed = _place_with_data(
-            snapshot, task, revision, Destination((volume_node,), is_required=False), table, affinity_filter, now
-        )
+        placed = _place_with_data(task, destination, group)
         return placed or (task, "", ReasonCode.DATA_NODE.of(node=volume_node.name, data="its host paths and reboots"))
     # Avoid a node that fails to start the task, for example because the path no longer exists there. Crashes do not
     # count, because the task would crash on other nodes too.
@@ -427,8 +397,7 @@ def _place_with_host_data(
         return None
     if info.node.status.state is NodeState.UNKNOWN and info.node.spec.availability is Availability.ACTIVE:
         return task, "", ReasonCode.DATA_NODE.of(node=volume_node.name, data="its host paths and has yet to reconnect")
-    destination = Destination((volume_node,), is_required=False)
-    return _place_with_data(snapshot, task, revision, destination, table, affinity_filter, now)
+    return _place_with_data(task, destination, group)
 
 
 def waits_for_writer(node: Node | None, holder: Writer, claim: Claim) -> StateReason:
@@ -447,17 +416,10 @@ def _volume_node(snapshot: Snapshot, volume: str, node_id: str, name: str, last:
     return VolumeNode(node.id, name, last if node.id == node_id else None, (volume,))
 
 
-def _data_node_refusal(
-    snapshot: Snapshot,
-    task: Task,
-    volume_node: VolumeNode,
-    info: NodeInfo | None,
-    revision: Revision,
-    table: NodeTable,
-    affinity_filter: RevisionAffinityFilter | None,
-) -> str:
+def _data_node_refusal(task: Task, volume_node: VolumeNode, group: PlacementGroup) -> str:
     """Return why a task cannot run on the node with its data, or "" if it can."""
-    if info is None:
+    snapshot, revision, table, affinity_filter = group.snapshot, group.revision, group.table, group.affinity_filter
+    if (info := table.infos.get(volume_node.node_id)) is None:
         return "was removed from the cluster"
     last = volume_node.last
     is_stopping = last is not None and holds_resources(last) and not last.is_wanted
