@@ -171,7 +171,7 @@ def test_the_fast_path_for_services_of_one_task_changes_no_choice(seed: int, mon
             node = f"n{dice.randrange(5)}"
             objects.append(a_task(f"s{n}-2", service=service, slot=2, state=TaskState.RUNNING, node=node))
     by_the_short_way = place(*objects)
-    monkeypatch.setitem(schedule.__globals__, "place_plainly", lambda *_: "")
+    monkeypatch.setitem(schedule.__globals__, "place_fast_path", lambda *_: "")
     assert place(*objects) == by_the_short_way
 
 
