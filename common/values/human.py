@@ -45,6 +45,11 @@ def utc_time(moment: float | datetime, *, with_seconds: bool = True) -> str:
     return f"{utc:%Y-%m-%d %H:%M:%S} UTC" if with_seconds else f"{utc:%Y-%m-%d %H:%M} UTC"
 
 
+def iso_time(timestamp: float) -> str:
+    """Return a timestamp in ISO 8601, to the second: `2026-01-31T23:59:59Z`."""
+    return f"{datetime.fromtimestamp(timestamp, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
 def size(count: int, digits: int = 3) -> str:
     """Format bytes in decimal units: 4270000 → `4.27MB`. Some of Docker's lists use four significant digits."""
     value = float(count)

@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing
-from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.audit.merge import Gap, merge_copies, merge_sorted
 from pyswarm.proto.errors import Reason, SwarmError
 from pyswarm.proto.v1 import audit_pb2 as pb
@@ -115,11 +115,9 @@ class AuditQuery:
 
 def _gap_warning(gap: Gap, numbered: _NumberedLog) -> str:
     numbers = f"record {gap.first}" if gap.first == gap.last else f"records {gap.first} to {gap.last}"
-    when = f"between {_time(gap.first_at)} and" if gap.first_at else "before"
+    when = f"between {iso_time(gap.first_at)} and" if gap.first_at else "before"
     if numbered.log == _REPLICATED:
-        return f"no reachable manager has {numbers}, made {when} {_time(gap.last_at)}"
-    return f"{numbered.log}.log of manager {numbered.sources[0].name} lacks {numbers}, made {when} {_time(gap.last_at)}"
-
-
-def _time(timestamp: float) -> str:
-    return datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        return f"no reachable manager has {numbers}, made {when} {iso_time(gap.last_at)}"
+    return (
+        f"{numbered.log}.log of manager {numbered.sources[0].name} lacks {numbers}, made {when} {iso_time(gap.last_at)}"
+    )

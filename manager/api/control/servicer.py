@@ -38,8 +38,7 @@ from pyswarm.manager.core.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.core.leader.roles import check_demotion
 from pyswarm.manager.core.operations.nodes import check_can_be_manager, remove_node
 from pyswarm.manager.core.orchestrator.moves.rebalance import PlannedMove, check_can_be_rebalanced, rebalance
-from pyswarm.manager.core.tasks.names import task_name
-from pyswarm.manager.core.volumes.copies import name_of_node
+from pyswarm.manager.core.tasks.names import name_of_node, task_name
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message

@@ -5,12 +5,12 @@ Store events that change nothing visible to users are left out.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import UTC, datetime
 from typing import Final
 
 from msgspec import Struct
 
 from pyswarm.common.specs.autoscale import format_autoscale
+from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.explain.conditions import condition_changes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -91,8 +91,7 @@ def backup_events(old: ManagedVolume, new: ManagedVolume) -> Iterator[tuple[str,
 
 
 def _attributes(backup: Backup) -> dict[str, str]:
-    created = datetime.fromtimestamp(backup.created_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    return {"backup": backup.id, "target": backup.target, "created": created}
+    return {"backup": backup.id, "target": backup.target, "created": iso_time(backup.created_at)}
 
 
 def _condition_events(old: Node, new: Node) -> Iterator[UserEvent]:

@@ -15,6 +15,7 @@ from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.cron import next_run_time
+from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks
 from pyswarm.manager.api.explain.discarded_files import discarded_file_facts
 from pyswarm.manager.api.explain.history import (
@@ -27,7 +28,7 @@ from pyswarm.manager.api.explain.history import (
 )
 from pyswarm.manager.api.explain.host_data import host_path_facts
 from pyswarm.manager.api.explain.networks import networks_of_node, networks_of_service, networks_of_task
-from pyswarm.manager.api.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
+from pyswarm.manager.api.explain.restarts import EmptySlot, empty_slots, restart_limit_fact
 from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies, verdicts_on
 from pyswarm.manager.api.explain.volume_waits import (
     awaited_volume_nodes,
@@ -139,7 +140,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
     tasks = snapshot.tasks_of_service(service.id)
     assessment = Assessor(snapshot, now=now).assess(service, desired=counts.desired)
     health, status = assessment.health, service.update_status
-    facts = [f"{health.state}{f' since {utc_time(health.since)}' if health.since else ''}: {health.message}"]
+    facts = [f"{health.state}{f' since {iso_time(health.since)}' if health.since else ''}: {health.message}"]
     if status.state is not UpdateState.UNSET:
         facts.append(": ".join(filter(None, update_step_text(status))))
     if service.spec.mode.is_job:
@@ -234,7 +235,7 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
     facts += [f"{task_name(snapshot, task)}: {reason}" for task, reason in reasons[:WAITING_MAX]]
     if is_drained(node) and assigned:
         facts.append(
-            f"drained: tasks may stay until {utc_time(drain_deadline(node))}, if others cannot run in their place"
+            f"drained: tasks may stay until {iso_time(drain_deadline(node))}, if others cannot run in their place"
         )
     if volumes := cluster_volumes_on(snapshot, node.id):
         moving = "; their tasks may stay for as long as volumes are being moved" if is_drained(node) else ""
@@ -331,9 +332,9 @@ def _schedule_facts(service: Service) -> list[str]:
         return ["its schedule is suspended"]
     lines = [f"runs at {schedule.expression} ({schedule.time_zone})"]
     if last_checked_at := max(status.since, status.last_at):
-        lines.append(f"next at {utc_time(next_run_time(schedule, last_checked_at))}")
+        lines.append(f"next at {iso_time(next_run_time(schedule, last_checked_at))}")
     if status.message:
-        lines.append(f"no run at {utc_time(status.last_at)}: {status.message}")
+        lines.append(f"no run at {iso_time(status.last_at)}: {status.message}")
     return lines
 
 

@@ -4,10 +4,10 @@ The decisions are those of `orchestrator/restart.py`; this module names the sett
 """
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
 
 from msgspec import Struct
 
+from pyswarm.common.values.human import iso_time
 from pyswarm.manager.core.orchestrator.jobs import effective_restart_policy, has_timed_out, timeout_reason
 from pyswarm.manager.core.orchestrator.restart import RestartDecision, restart_after_exit, restart_after_node_loss
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
@@ -45,10 +45,6 @@ def restart_limit_fact(service: Service) -> list[str]:
     return [f"each slot is restarted at most as often as {_limit_text(policy)} allows"] if policy.max_attempts else []
 
 
-def utc_time(at: float) -> str:
-    return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-
-
 def _explain_slot(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot | None:
     last, name = slot.newest, service.spec.name
     if service.spec.mode.is_job and any(task.state is TaskState.COMPLETE for task in slot.tasks):
@@ -71,7 +67,7 @@ def _explain_slot(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot
         return unavailable
     if decision is None or decision.start_after is None or not last.state.is_terminal:
         return None
-    return EmptySlot(f"the next attempt is made at {utc_time(decision.start_after)}")
+    return EmptySlot(f"the next attempt is made at {iso_time(decision.start_after)}")
 
 
 def _decision(service: Service, slot: Slot, policy: RestartPolicy) -> RestartDecision | None:

@@ -5,11 +5,11 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from pyswarm.manager.core.tasks.node_support import NodeSupport
-from pyswarm.manager.core.tasks.placement import is_eligible
+from pyswarm.manager.core.tasks.placement import accepts_new_tasks, is_eligible
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.states import Availability, NodeState, TaskState
+from pyswarm.proto.model.states import TaskState
 
 
 class ReplicaCounts(Struct, frozen=True):
@@ -55,9 +55,5 @@ def _nodes_to_run_on(snapshot: Snapshot, service: Service) -> list[Node]:
     return [
         node
         for node in snapshot.nodes()
-        if is_eligible(node, constraints) and (node.id in occupied or (_accepts_new_tasks(node) and supports(node)))
+        if is_eligible(node, constraints) and (node.id in occupied or (accepts_new_tasks(node) and supports(node)))
     ]
-
-
-def _accepts_new_tasks(node: Node) -> bool:
-    return node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.common.values.image_reference import parse_reference, pinned
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -20,7 +21,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
 from pyswarm.proto.model.objects import ClusterImage, Node
 from pyswarm.proto.model.resources import oci_architecture
 from pyswarm.proto.model.spec import images_of
-from pyswarm.proto.model.states import Availability, NodeState
+from pyswarm.proto.model.states import Availability
 
 IMAGE_REPLICAS: Final = 3
 ASSIGNED_NODES_MAX: Final = 12
@@ -179,7 +180,7 @@ def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float
 
 
 def is_up(node: Node | None) -> bool:
-    return node is not None and node.status.state not in (NodeState.DOWN, NodeState.DISCONNECTED)
+    return not is_lost(node)
 
 
 def _with_assigned_nodes(

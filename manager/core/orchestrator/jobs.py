@@ -24,7 +24,13 @@ from pyswarm.manager.core.orchestrator.updates.pending_revision import with_curr
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import was_stopped_for_volume, was_withdrawn
 from pyswarm.manager.core.tasks.node_support import NodeSupport
-from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, reason_to_leave, satisfies
+from pyswarm.manager.core.tasks.placement import (
+    accepts_new_tasks,
+    has_stopping_task,
+    is_drained,
+    reason_to_leave,
+    satisfies,
+)
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
 from pyswarm.manager.store.reasons import storable
@@ -32,7 +38,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.spec import RestartPolicy
-from pyswarm.proto.model.states import Availability, JobState, NodeState, RestartCondition, TaskState
+from pyswarm.proto.model.states import JobState, RestartCondition, TaskState
 
 
 class _TaskRequest(Struct, frozen=True):
@@ -179,7 +185,7 @@ def _is_unsupported(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _may_run(service: Service, node: Node) -> bool:
-    may_start = node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY
+    may_start = accepts_new_tasks(node)
     return may_start and not is_drained(node) and satisfies(node, service.spec.task_template.placement.constraints)
 
 

@@ -68,7 +68,14 @@ from pyswarm.manager.core.orchestrator.volume_records import record_volume_locat
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
 from pyswarm.manager.core.tasks.node_support import NodeSupport
-from pyswarm.manager.core.tasks.placement import blocks_replacement, is_drained, is_eligible, is_lost, reason_to_leave
+from pyswarm.manager.core.tasks.placement import (
+    accepts_new_tasks,
+    blocks_replacement,
+    is_drained,
+    is_eligible,
+    is_lost,
+    reason_to_leave,
+)
 from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
@@ -78,7 +85,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Scale, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
-from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
+from pyswarm.proto.model.states import TaskState, UpdateState
 
 STOP_WAIT_SECONDS = 60.0
 """How long a replacement waits for its predecessor on a live node to stop (SwarmKit restart.go)."""
@@ -345,7 +352,7 @@ class _Pass:
         for node in self.snapshot.nodes():
             slot_or_none = slots.get(node.id)
             start_after = self.now if slot_or_none is None else self._next_start_time(slot_or_none)
-            can_start = node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY
+            can_start = accepts_new_tasks(node)
             if start_after is not None and can_start and self._is_eligible(node) and self._supports(node):
                 self._create(0, node.id, start_after, f"one task per node (index {node.version})")
                 self.reasons.append("one task per node")

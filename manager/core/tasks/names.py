@@ -1,5 +1,6 @@
-"""The names under which messages show a task and its service (pure)."""
+"""The names under which messages show a task, its service and its node (pure)."""
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Task
 
@@ -11,3 +12,8 @@ def task_name(snapshot: Snapshot, task: Task) -> str:
 def service_name_of(snapshot: Snapshot, task: Task) -> str:
     service, revision = snapshot.service(task.service_id), snapshot.revision_of(task)
     return service.spec.name if service else revision.service_name if revision else task.service_id
+
+
+def name_of_node(snapshot: Snapshot, node_id: str) -> str:
+    node = snapshot.node(node_id)
+    return node_id if node is None else node_name(node)

@@ -46,6 +46,10 @@ def is_drained(node: Node) -> bool:
     return node.spec.availability is _DRAIN
 
 
+def accepts_new_tasks(node: Node) -> bool:
+    return node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY
+
+
 def is_eligible(node: Node, constraints: Sequence[str]) -> bool:
     """Whether a service that runs once per node belongs on this one."""
     return not is_drained(node) and not is_lost(node) and satisfies(node, constraints)

@@ -4,8 +4,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.state_reasons import copy_origin
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
@@ -52,11 +52,6 @@ def with_copies(volume: ManagedVolume, *copies: VolumeCopy) -> ManagedVolume:
 
 def without_copy(volume: ManagedVolume, copy_id: str) -> ManagedVolume:
     return replace(volume, copies=tuple(copy for copy in volume.copies if copy.id != copy_id))
-
-
-def name_of_node(snapshot: Snapshot, node_id: str) -> str:
-    node = snapshot.node(node_id)
-    return node_id if node is None else node_name(node)
 
 
 def is_only_for_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> bool:

@@ -52,3 +52,8 @@ def placed_at(task: Task) -> float:
 def data_node(snapshot: Snapshot, node_id: str) -> Node | None:
     """Return the node with this id or, if it was removed, the node that is labelled as having its volumes."""
     return snapshot.node(node_id) or snapshot.node(min(snapshot.ids_by(Node, "volume", node_id), default=""))
+
+
+def data_node_id(snapshot: Snapshot, node_id: str) -> str:
+    node = data_node(snapshot, node_id)
+    return node_id if node is None else node.id

@@ -16,8 +16,8 @@ from pyswarm.common.alerts.catalogue import CLUSTER, new_alert
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
-from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.core.leader.failures import failure_cause
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.features.alerts import delivery
 from pyswarm.manager.features.alerts.delivery import DeliveryResult
 from pyswarm.manager.features.alerts.firing import FiringAlert
@@ -135,14 +135,11 @@ class LeaderlessNotifier:
 def no_leader_alert(
     snapshot: Snapshot, own: Member, members: Collection[Member], reachable: Collection[str], *, since: float
 ) -> Alert:
-    def name_of(member: Member) -> str:
-        node = snapshot.node(member.node_id)
-        return member.node_id if node is None else node_name(node)
-
-    cause = f"manager {name_of(own)} reaches {len(reachable)} of {len(members)} managers"
+    own_name = name_of_node(snapshot, own.node_id)
+    cause = f"manager {own_name} reaches {len(reachable)} of {len(members)} managers"
     cause += f", and a quorum needs {majority(len(members))}."
-    if unreachable := sorted(name_of(member) for member in members if member.raft_id not in reachable):
-        cause += f" Unreachable: {', '.join(unreachable)}. If only {name_of(own)} is cut off, they may have a leader."
+    if unreachable := sorted(name_of_node(snapshot, m.node_id) for m in members if m.raft_id not in reachable):
+        cause += f" Unreachable: {', '.join(unreachable)}. If only {own_name} is cut off, they may have a leader."
     return new_alert("PyswarmNoLeader", CLUSTER, cause=cause, since=since)
 
 

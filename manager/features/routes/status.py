@@ -5,9 +5,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.values.human import iso_time
 from pyswarm.common.values.routes import format_address, format_route
 from pyswarm.manager.api.explain.explanation import Explanation
-from pyswarm.manager.api.explain.restarts import utc_time
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.references.proxy_network import backend_address, has_routes
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
@@ -116,9 +116,9 @@ def _certificate_text(status: CertificateStatus | None, now: float) -> str:
     if status is None:
         return "plain HTTP"
     validity = "valid until" if status.expires_at > now else "expired at"
-    parts = [f"certificate {validity} {utc_time(status.expires_at)}" if status.expires_at else "no certificate yet"]
+    parts = [f"certificate {validity} {iso_time(status.expires_at)}" if status.expires_at else "no certificate yet"]
     if status.error:
         parts.append(status.error)
         if status.next_attempt_at > now:
-            parts.append(f"next attempt at {utc_time(status.next_attempt_at)}")
+            parts.append(f"next attempt at {iso_time(status.next_attempt_at)}")
     return "; ".join(parts)

@@ -9,13 +9,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.volumes.copies import (
-    name_of_node,
-    new_copy,
-    replacement_reason,
-    with_copies,
-    without_copy,
-)
+from pyswarm.manager.core.tasks.names import name_of_node
+from pyswarm.manager.core.volumes.copies import new_copy, replacement_reason, with_copies, without_copy
 from pyswarm.manager.features.volumes.cluster.phases import after_commit, after_failure
 from pyswarm.manager.features.volumes.sets import relocated
 from pyswarm.manager.store.changes import Plan, Update

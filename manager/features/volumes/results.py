@@ -9,14 +9,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.events import BACKUPS_MAX
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.volumes.cluster_state import SCHEDULE_REASON, cluster_of, with_cluster
-from pyswarm.manager.core.volumes.copies import (
-    name_of_node,
-    new_copy,
-    with_copies,
-    without_copy,
-    write_after_cleanup,
-)
+from pyswarm.manager.core.volumes.copies import new_copy, with_copies, without_copy, write_after_cleanup
 from pyswarm.manager.features.volumes.cluster.jobs import PoolJob
 from pyswarm.manager.features.volumes.cluster.phases import after_activation
 from pyswarm.manager.features.volumes.jobs import (

@@ -31,7 +31,7 @@ from pyswarm.manager.core.volumes.locations import (
     name_on_node,
     volumes_of,
 )
-from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocation_of
+from pyswarm.manager.core.volumes.relocation import data_node, data_node_id, placed_at, relocation_of
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome, revision_id
@@ -256,13 +256,13 @@ def _slots_on(snapshot: Snapshot, node_id: str, *, include_relocated: bool = Tru
         for record in snapshot.found_by(ManagedVolume, "node", node_id):
             node_ids.update(record.former_node_ids)
         homes = snapshot.all(VolumeHome)
-        node_ids.update(home.node_id for home in homes if _current_node_id(snapshot, home.node_id) == node_id)
+        node_ids.update(home.node_id for home in homes if data_node_id(snapshot, home.node_id) == node_id)
     for task_node_id in sorted(node_ids):
         for service_name, slot, volumes, used_at in _uses_of(snapshot, task_node_id):
             nodes: dict[str, str] = {}
             for volume in (name for name in volumes if find_cluster_volume(snapshot, name) is None):
                 relocation = relocation_of(snapshot, volume, task_node_id, used_at=used_at)
-                nodes[volume] = _current_node_id(snapshot, task_node_id if relocation is None else relocation.node_id)
+                nodes[volume] = data_node_id(snapshot, task_node_id if relocation is None else relocation.node_id)
             if volumes_here := frozenset(volume for volume, id in nodes.items() if id == node_id):
                 yield _SlotData(service_name, slot, volumes_here, frozenset(nodes.values()) - {node_id})
 
@@ -289,8 +289,3 @@ def _uses_of(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, int, list[
         values = slot_values(service_name, int(slot)) | {".Node.ID": node_id, ".Node.Hostname": home.hostname}
         names = [expand_placeholders(volume, values) for volume in mounted]
         yield service_name, int(slot), [name for name in names if "{{" not in name], home.updated_at
-
-
-def _current_node_id(snapshot: Snapshot, node_id: str) -> str:
-    node = data_node(snapshot, node_id)
-    return node_id if node is None else node.id

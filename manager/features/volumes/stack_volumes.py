@@ -18,7 +18,7 @@ from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.copies import only_copies
 from pyswarm.manager.core.volumes.locations import VolumeLocations, local_volumes
-from pyswarm.manager.core.volumes.relocation import data_node, relocation_of
+from pyswarm.manager.core.volumes.relocation import data_node_id, relocation_of
 from pyswarm.manager.features.volumes.lookup import check_idle
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -90,7 +90,7 @@ def forget_volume(snapshot: Snapshot, name: str, node_id: str) -> Plan:
     changes: list[Change] = []
     for home in snapshot.found_by(VolumeHome, "volume", name):
         relocation = relocation_of(snapshot, name, home.node_id, used_at=home.updated_at)
-        if _current_node_id(snapshot, home.node_id if relocation is None else relocation.node_id) == node_id:
+        if data_node_id(snapshot, home.node_id if relocation is None else relocation.node_id) == node_id:
             changes += _without_volume(snapshot, home, name)
     for record in _records_on(snapshot, name, node_id):
         changes.append(Update(only_copies(record)) if record.copies else Delete("volume", record.id, record.version))
@@ -130,12 +130,7 @@ def _without_volume(snapshot: Snapshot, home: VolumeHome, name: str) -> Iterator
 
 def _records_on(snapshot: Snapshot, name: str, node_id: str) -> list[ManagedVolume]:
     records = snapshot.found_by(ManagedVolume, "volume", name)
-    return [record for record in records if _current_node_id(snapshot, record.node_id) == node_id]
-
-
-def _current_node_id(snapshot: Snapshot, node_id: str) -> str:
-    node = data_node(snapshot, node_id)
-    return node_id if node is None else node.id
+    return [record for record in records if data_node_id(snapshot, record.node_id) == node_id]
 
 
 def _name_in(home: VolumeHome, source: str) -> str:

@@ -9,9 +9,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.conditions import cannot_have_started
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import is_cluster_operation, may_fail_over
-from pyswarm.manager.core.volumes.copies import name_of_node, write_after_cleanup
+from pyswarm.manager.core.volumes.copies import write_after_cleanup
 from pyswarm.manager.features.volumes.jobs import can_run_jobs, target_problem
 from pyswarm.manager.features.volumes.phases import commit, enter, fail, is_restore_as_new, records_of
 from pyswarm.manager.features.volumes.sets import tasks_using

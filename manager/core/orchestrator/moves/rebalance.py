@@ -26,13 +26,13 @@ from pyswarm.manager.core.scheduler.schedule import place_one
 from pyswarm.manager.core.scheduler.spread import SpreadPlacer
 from pyswarm.manager.core.tasks.conditions import severity_of
 from pyswarm.manager.core.tasks.node_support import NodeSupport
-from pyswarm.manager.core.tasks.placement import satisfies
+from pyswarm.manager.core.tasks.placement import accepts_new_tasks, satisfies
 from pyswarm.manager.core.volumes.locations import keeps_data
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Move, Revision, Service, Task
-from pyswarm.proto.model.states import Availability, NodeState, PlacementStrategy, TaskState, UpdateState
+from pyswarm.proto.model.states import PlacementStrategy, TaskState, UpdateState
 
 SETTLED_SECONDS = 10.0
 """A node that became ready this recently may go down again, so automatic rebalancing waits."""
@@ -61,7 +61,7 @@ def should_rebalance(snapshot: Snapshot, service: Service, *, now: float) -> tup
     settle_times: list[float] = []
     supports = NodeSupport(snapshot, service)
     for node in snapshot.nodes():
-        if node.status.state is not NodeState.READY or node.spec.availability is not Availability.ACTIVE:
+        if not accepts_new_tasks(node):
             continue
         if not satisfies(node, service.spec.task_template.placement.constraints) or not supports(node):
             continue

@@ -10,6 +10,7 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_mounts
 from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.manager.core.scheduler.mounts.single_node import groups_of
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import is_created
@@ -125,8 +126,7 @@ def _holds_on(snapshot: Snapshot, volume: str) -> Iterator[VolumeHold]:
 
 
 def hold_of(snapshot: Snapshot, operation: VolumeOperation, volume: str) -> VolumeHold:
-    node = snapshot.node(operation.destination_node_id)
-    name = operation.destination_node_id if node is None else node_name(node)
+    name = name_of_node(snapshot, operation.destination_node_id)
     verb = _VERBS.get(operation.kind, "restored on")
     return VolumeHold(volume, _nodes_of(operation), f"is being {verb} node {name} (operation {operation.id})")
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.alerts.catalogue import Subject, new_alert
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.core.leader.failures import Failure, Work
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.objects import Node, Service
@@ -51,7 +52,7 @@ def _alert(
     remedy: str = "",
     since: float = 0.0,
 ) -> Alert:
-    name = node_id if (node := snapshot.node(node_id)) is None else node_name(node)
+    name = name_of_node(snapshot, node_id)
     alert = new_alert(_RULE, subject, cause=cause, since=since, feature=feature, node=name)
     return replace(alert, remedy=f"{remedy} {_READ_THE_LOG}".lstrip())
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.volumes.cluster_state import (
     SCHEDULE_REASON,
     cluster_of,
@@ -18,13 +19,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
     with_standby,
     without_expiry,
 )
-from pyswarm.manager.core.volumes.copies import (
-    name_of_node,
-    new_copy,
-    replacement_reason,
-    with_copies,
-    without_copy,
-)
+from pyswarm.manager.core.volumes.copies import new_copy, replacement_reason, with_copies, without_copy
 from pyswarm.manager.features.volumes.cluster.builders import marked_for_removal
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import (

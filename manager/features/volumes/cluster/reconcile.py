@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import SCHEDULED_SNAPSHOTS_MAX
 from pyswarm.common.values.volume_name import is_volume_name
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import (
     SNAPSHOTS_MAX,
@@ -23,7 +24,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
     with_replicas,
     without_expiry,
 )
-from pyswarm.manager.core.volumes.copies import name_of_node, new_copy, with_copies, without_copy
+from pyswarm.manager.core.volumes.copies import new_copy, with_copies, without_copy
 from pyswarm.manager.core.volumes.data_sources import with_replica_time
 from pyswarm.manager.features.volumes.cluster.pools import PoolState, has_data
 from pyswarm.manager.features.volumes.results import TEXT_LENGTH_MAX

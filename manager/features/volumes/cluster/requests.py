@@ -9,6 +9,7 @@ from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Need
 from pyswarm.manager.core.ownership.volume_names import VolumeUse
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import (
     SNAPSHOTS_MAX,
@@ -19,7 +20,6 @@ from pyswarm.manager.core.volumes.cluster_state import (
     may_fail_over,
     without_snapshot,
 )
-from pyswarm.manager.core.volumes.copies import name_of_node
 from pyswarm.manager.core.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
 from pyswarm.manager.features.volumes import lookup
 from pyswarm.manager.features.volumes.cluster.builders import (

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from pyswarm.common.specs.cluster_volumes import cluster_mounts, cluster_options, declared_options, slot_count
 from pyswarm.common.values.human import binary_size
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume
-from pyswarm.manager.core.volumes.copies import name_of_node
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports, PoolState, occupied_bytes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition

@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.rules.pool_space import LOW_PERCENT
 from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
@@ -14,7 +15,6 @@ from pyswarm.manager.core.volumes.cluster_state import (
     may_fail_over,
 )
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
-from pyswarm.manager.core.volumes.copies import name_of_node
 from pyswarm.manager.core.volumes.data_sources import newer_than_standby, recovery_remedy
 from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
 from pyswarm.manager.features.volumes.cluster.snapshots import next_snapshot_at

@@ -7,8 +7,8 @@ from lib.builders import a_node, a_revision, a_service, a_service_spec, a_task
 from lib.world import World
 from msgspec.structs import replace
 
+from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.control.explain import explain
-from pyswarm.manager.api.explain.restarts import utc_time
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ReplicatedJob, RestartPolicy, UpdateConfig
@@ -57,7 +57,7 @@ def test_a_step_that_has_succeeded_is_not_described_as_broken(policy: RestartPol
     world.settle()
     explanation = explain(world.snapshot, "migrate", [])
     assert (explanation.state, explanation.remedies) == ("completed", ())
-    ended_at = utc_time(world.tasks("migrate")[0].status.timestamp)
+    ended_at = iso_time(world.tasks("migrate")[0].status.timestamp)
     assert explanation.facts == (f"completed since {ended_at}: it exited with status 0",)
     assert explain(world.snapshot, "migrate.1", []).remedies == ()
 
