@@ -456,7 +456,7 @@ def _task_failure(service: Service, observation: Observation, facts: Assessment,
     is_updated = _update_since_request(service, goal) is UpdateState.COMPLETED
     for slot in sorted(facts.slots, key=lambda slot: natural_key(slot_name(slot.task, observation))):
         subject = f"task {goal.name}.{slot_name(slot.task, observation)}"
-        if slot.reason is HealthReason.EXITED and _should_have_kept_running(service, slot.task, goal):
+        if slot.reason is HealthReason.EXITED and _should_have_kept_running(service, observation, slot.task, goal):
             return f"{subject} exited with status 0 and is not restarted, but the previous version was a server"
         exits = [task for task in slot.restarts.exits if task.spec_version == service.spec_version]
         is_given_up = slot.reason is HealthReason.GIVEN_UP and facts.health.missing
@@ -472,10 +472,11 @@ def _task_failure(service: Service, observation: Observation, facts: Assessment,
     return ""
 
 
-def _should_have_kept_running(service: Service, task: Task, goal: Goal) -> bool:
-    is_new = (
-        task.spec_version == service.spec_version and task.id not in goal.previously_ended_ids | goal.watch.exempt_ids
-    )
+def _should_have_kept_running(service: Service, observation: Observation, task: Task, goal: Goal) -> bool:
+    """Whether the task is of a new version that replaces a server. Scaling adds tasks of a version that already ran."""
+    earlier_versions = {other.spec_version for other in observation.tasks if other.id in goal.watch.exempt_ids}
+    is_new_version = task.spec_version == service.spec_version and task.spec_version not in earlier_versions
+    is_new = is_new_version and task.id not in goal.previously_ended_ids
     return is_new and goal.watch.was_listening and not goal.must_complete
 
 

@@ -154,6 +154,14 @@ def test_a_server_whose_new_version_exits_with_0_has_failed_but_a_step_has_not()
     assert follow(history, was_listening, service, is_update=True, must_complete=True)[1].outcome is CONVERGED
 
 
+def test_scaling_up_a_batch_worker_that_listens_succeeds_when_the_new_task_completes() -> None:
+    service = a_service("web", spec_version=2, restart=RestartPolicy(RestartCondition.ON_FAILURE))
+    first, added = started(-100, listens_at=-99), replace(ended(started(0), 2, TaskState.COMPLETE), slot=2)
+    goal = Goal("web", "web", watch=replace(REDEPLOY, exempt_ids=frozenset({first.id})))
+    observation = Observation(service, 2, (first, added), assessed_at=START + 5)
+    assert evaluate(goal, observation, Timers(stable_since=0), 5).progress.outcome is CONVERGED
+
+
 def test_one_crash_while_a_dependency_starts_is_no_failure() -> None:
     ended_at, progress = follow(crashes(after=10, times=1, listens_at=11), is_update=True)
     assert (ended_at, progress.outcome, progress.warning) == (30, CONVERGED, "")
