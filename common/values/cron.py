@@ -1,16 +1,14 @@
 """Parse cron schedules (five fields and a time zone) and compute their run times (pure).
 
 The fields and the handling of daylight saving time follow Debian's cron: a job at a skipped time runs right after the
-gap, and a job at a repeated time runs once. zoneinfo is imported with the first schedule: it is large, and every
-client and manager imports this module.
+gap, and a job at a repeated time runs once. The libraries are imported on first use, to save memory on a manager
+without scheduled jobs.
 """
 
 from collections.abc import Iterator
 from datetime import datetime, tzinfo
 from functools import lru_cache
 from typing import Final
-
-from cronsim import CronSim, CronSimError
 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import CronSchedule
@@ -31,6 +29,8 @@ _REMEDY: Final = 'Write five fields: minute hour day-of-month month day-of-week,
 
 def check_schedule(schedule: CronSchedule) -> None:
     """Raise `InvalidArgument` for an invalid expression or time zone, or a schedule that never fires."""
+    from cronsim import CronSimError
+
     zone = _zone(schedule.time_zone)
     expression = schedule.expression
     count = len(_fields(schedule).split())
@@ -57,6 +57,8 @@ def last_run_time(schedule: CronSchedule, until: float) -> float:
 
 
 def _run_times(schedule: CronSchedule, start: datetime, *, reverse: bool = False) -> Iterator[datetime]:
+    from cronsim import CronSim
+
     return CronSim(_fields(schedule), start, reverse=reverse)
 
 

@@ -4,8 +4,6 @@ The rules that involve the rest of a service are in validation/routes.py.
 """
 
 import re
-import stringprep
-import unicodedata
 from typing import Final
 
 from pyswarm.common.values.ports import PORT_MAX
@@ -93,6 +91,8 @@ def _to_punycode(host: str) -> str:
 
     Python's `idna` codec implements IDNA 2003, which turns straße.example into a different domain than browsers do.
     """
+    import stringprep
+    import unicodedata
 
     def encode(label: str) -> str:
         is_word = all(c == "-" or unicodedata.category(c)[0] in "LMN" for c in label) and label == label.strip("-")
