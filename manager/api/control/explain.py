@@ -16,6 +16,7 @@ from pyswarm.manager.api.explain.history import Commits
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import nodes_named, one_node, one_service, resolve_task
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -87,20 +88,6 @@ def _masked(explanation: Explanation, rights: Rights) -> Explanation:
 
 
 def explanation_message(explanation: Explanation, version: int) -> pb.Explanation:
-    groups = [
-        pb.NodeGroup(
-            nodes=group.nodes, verdicts=[pb.FilterVerdict(filter=v.filter, refusal=v.refusal) for v in group.verdicts]
-        )
-        for group in explanation.groups
-    ]
-    return pb.Explanation(
-        kind=explanation.kind,
-        id=explanation.id,
-        name=explanation.name,
-        state=explanation.state,
-        facts=explanation.facts,
-        groups=groups,
-        steps=[pb.Step(index=s.index, at=s.at, what=s.what, cause=s.cause) for s in explanation.steps],
-        remedies=explanation.remedies,
-        version=version,
-    )
+    message = to_message(explanation, pb.Explanation)
+    message.version = version
+    return message
