@@ -14,10 +14,10 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.common.specs.image_mounts import describe_written_files
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks
-from pyswarm.manager.api.explain.discarded_files import discarded_file_facts
 from pyswarm.manager.api.explain.history import (
     Commits,
     HistoryStep,
@@ -119,7 +119,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
             facts.append(f"its slot was given up: {slot.reason}" if slot.is_final else slot.reason)
             advice += (slot.remedy,) if slot.remedy else ()
     conditions = conditions_of_tasks(snapshot, (task,))
-    facts += (*conditions.facts, *discarded_file_facts((task,)))
+    facts += (*conditions.facts, *_discarded_file_facts((task,)))
     advice = tuple(dict.fromkeys((*lost_volume_remedies(snapshot, (task,)), *advice, *conditions.remedies)))
     networks = networks_of_task(snapshot, task)
     return Explanation(
@@ -156,7 +156,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
     failed = [t for t in tasks if t.state.is_failure]
     facts += [f"{count} failed: {reason}" for reason, count in _most_common_reasons(t.status.err for t in failed)]
     facts += _wait_facts(service, tasks)
-    facts += discarded_file_facts(tasks)
+    facts += _discarded_file_facts(tasks)
     reasons = (task_reason(t.status) for t in tasks if t.is_live)
     remarks = (item.args["remark"] for item in reasons if item.code == ReasonCode.IMAGE_FALLBACK)
     facts += [f"{count} got their image by a fallback: {remark}" for remark, count in _most_common_reasons(remarks)]
@@ -274,6 +274,19 @@ def explained_tasks(snapshot: Snapshot, explanation: Explanation) -> tuple[Revis
     elif (service := snapshot.service(explanation.id)) is not None and service.hold is None:
         return snapshot.revision(revision_id(service.id, service.spec_version)), snapshot.tasks_of_service(service.id)
     return None, ()
+
+
+def _discarded_file_facts(tasks: Iterable[Task]) -> list[str]:
+    """Return one line, about the latest task that has lost files written in an image mount; none if no task has."""
+    writers = [(task, task.status.discarded_files) for task in tasks if task.status.discarded_files is not None]
+    if not writers:
+        return []
+    task, files = max(writers, key=lambda writer: writer[0].status.timestamp)
+    others = f" ({len(writers) - 1} more did so too)" if writers[1:] else ""
+    return [
+        f"task {task.id[:12]} wrote files in an image mount, which no later task gets{others}: "
+        f"{describe_written_files(files)}; to keep such files, mount a volume on their directory"
+    ]
 
 
 def _service_state(counts: ReplicaCounts, assessment: Assessment) -> str:

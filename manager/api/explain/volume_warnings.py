@@ -22,7 +22,6 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import INSTALL_REMEDY, cluster_mounts
 from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
-from pyswarm.manager.api.explain.anonymous_volumes import anonymous_volume_warnings
 from pyswarm.manager.api.explain.host_data import HostPathWarnings
 from pyswarm.manager.api.explain.volume_waits import split_remedies, volume_recovery_steps
 from pyswarm.manager.core.scheduler.mounts.placement import (
@@ -47,7 +46,7 @@ from pyswarm.manager.core.volumes.locations import (
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Service
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
-from pyswarm.proto.model.states import Availability, Concurrency, UpdateOrder, VolumePolicy
+from pyswarm.proto.model.states import Availability, Concurrency, MountType, UpdateOrder, VolumePolicy
 
 _RISK = "which corrupts data that is made for one writer, such as a database's"
 _ADD_EXCLUSIVE = "add `exclusive` to the mount (`x-exclusive: true` in a stack file)"
@@ -80,8 +79,45 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
         warnings += host_paths.of(spec)
         warnings += _cluster_warnings(locations, spec)
         warnings += _agent_warnings(locations, spec)
-        warnings += anonymous_volume_warnings(snapshot, spec)
+        warnings += _anonymous_volume_warnings(snapshot, spec)
     return list(dict.fromkeys(warnings))
+
+
+def _anonymous_volume_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
+    """Warn that anonymous volumes start empty in each task, while under Compose they outlive a restart.
+
+    Jobs are exempt, because they do not expect the data of their last run.
+    """
+    targets = [] if spec.mode.is_job else _anonymous_targets(spec)
+    if not targets:
+        return
+    subject = "the anonymous volumes at {} are" if targets[1:] else "the anonymous volume at {} is"
+    remedy = f"give the volume a name, as in NAME:{targets[0]} or source=NAME"
+    deployed = snapshot.service_by_name(spec.name)
+    if deployed is not None and (in_use := [path for path in _anonymous_targets(deployed.spec) if path in targets]):
+        remedy = f"save it with `pyswarm service cp {spec.name}:{in_use[0]} DIRECTORY`, then {remedy}"
+    yield (
+        f"service {spec.name}: {subject.format(', '.join(targets))} deleted with the task, so each restart or update "
+        f"starts empty. To keep the data, {remedy}. For temporary files, use the mount type task."
+    )
+
+
+def _anonymous_targets(spec: ServiceSpec) -> list[str]:
+    """Skip volumes with a `device` option: they are backed by persistent storage or by an intentional tmpfs."""
+    targets = (
+        mount.target
+        for mount in mounts_of(spec.task_template)
+        if mount.type is MountType.VOLUME and not mount.source and not mount.read_only
+        if mount.volume is None or "device" not in mount.volume.options
+        if not _holds_dependencies(mount.target, spec)
+    )
+    return list(dict.fromkeys(targets))
+
+
+def _holds_dependencies(target: str, spec: ServiceSpec) -> bool:
+    """Whether a volume shows the image's dependencies next to shipped code. With a name it would keep stale ones."""
+    shipped = [mount.target for mount in mounts_of(spec.task_template) if mount.type is MountType.IMAGE]
+    return any(target.startswith(f"{parent}/") or target.endswith("/node_modules") for parent in shipped)
 
 
 def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
