@@ -1,4 +1,4 @@
-"""Modules that idle daemons import: a node's daemons must fit into 160 MiB, and modules are most of that."""
+"""Modules that daemons must not import until a feature needs them: modules are most of a node's memory."""
 
 import subprocess
 import sys
