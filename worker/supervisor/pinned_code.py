@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from importlib.util import cache_from_source
+from itertools import chain
 from pathlib import Path
 
 from pyswarm.common.dedicated_thread import run_in_dedicated_thread
@@ -153,8 +154,9 @@ def _build_id(installation: Path) -> str:
     version = "0+unknown"
     with suppress(FileNotFoundError, IndexError):  # sources that are not built, or are being built
         version = re.findall(r'BUILT = "([\w.+-]+)"', (installation / _VERSION_FILE).read_text())[0]
-    files = sorted(f"{name} {status.st_size} {status.st_mtime_ns}" for name, status in _files(installation))
-    return f"{version}_{zlib.crc32(os.fsencode(' '.join([boot_id(), *files]))):08x}"
+    # Sum the files' checksums, because a sorted list of all files would stay in pyswarmd's heap.
+    entries = (f"{name} {status.st_size} {status.st_mtime_ns}" for name, status in _files(installation))
+    return f"{version}_{sum(zlib.crc32(os.fsencode(entry)) for entry in chain([boot_id()], entries)):x}"
 
 
 def _files(installation: Path) -> Iterator[tuple[str, os.stat_result]]:
@@ -188,13 +190,13 @@ def _check_can_hold_code(directory: Path) -> None:
 
 def _copy_installation(installation: Path, package: Path) -> None:
     """Sources are copied, because editors and protoc write in place. Python only ever replaces bytecode files."""
-    files = dict(_files(installation))
-    for directory in {os.path.dirname(name) for name in files}:
-        os.makedirs(f"{package}/{directory}/__pycache__", exist_ok=True)
+    package.mkdir(parents=True)
     # A regular package hides the installed namespace package.
     (package / "__init__.py").touch()
-    for name, status in files.items():
+    for name, status in _files(installation):
         source, target = f"{installation}/{name}", f"{package}/{name}"
+        if not os.path.isdir(bytecode_directory := f"{os.path.dirname(target)}/__pycache__"):
+            os.makedirs(bytecode_directory)
         shutil.copy(source, target)
         os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))  # bytecode is valid for one mtime
         if name.endswith(".py"):
