@@ -12,7 +12,7 @@ import socket
 import struct
 from collections.abc import Iterator
 
-from pyswarm.worker.kernel import netfilter, netlink
+from pyswarm.worker.kernel import netlink, netlink_socket
 from pyswarm.worker.kernel.conntrack_entry import ConntrackEntry
 from pyswarm.worker.kernel.netlink import attribute, attributes, nested
 from pyswarm.worker.kernel.rtnetlink.wire import family_of, read_address
@@ -39,7 +39,7 @@ class Conntrack:
     """A netlink socket, bound to the network namespace of the thread that created it."""
 
     def __init__(self) -> None:
-        self._socket = netfilter.new_socket()
+        self._socket = netlink_socket.new_socket()
         self._socket.bind((0, 0))
 
     def entries(
@@ -63,7 +63,7 @@ class Conntrack:
     def delete(self, entry: ConntrackEntry) -> None:
         """Delete an entry, so that the next packet is treated as a first one. Does nothing if it is gone."""
         body = _HEADER.pack(family_of(entry.address), 0, 0) + entry.key
-        code = netfilter.send_request(self._socket, netlink.message(_DELETE, netlink.REQUEST, 2, body))
+        code = netlink_socket.send_request(self._socket, netlink.message(_DELETE, netlink.REQUEST, 2, body))
         if code not in (0, errno.ENOENT):
             raise OSError(code, f"conntrack: {os.strerror(code)}")
 
@@ -72,7 +72,7 @@ class Conntrack:
 
     def _dump(self, family: int, criteria: bytes) -> Iterator[ConntrackEntry]:
         request = netlink.message(_GET, netlink.REQUEST | netlink.DUMP, 1, _HEADER.pack(family, 0, 0) + criteria)
-        for body in netfilter.dump(self._socket, request, of="conntrack entries"):
+        for body in netlink_socket.dump(self._socket, request, of="conntrack entries"):
             entry = attributes(body[_HEADER.size :])
             if (
                 attributes(attributes(entry.get(_INFO, b"")).get(_INFO_TCP, b"")).get(_TCP_STATE)

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from pyswarm.worker.kernel import netfilter, netlink, nftnetlink
+from pyswarm.worker.kernel import netlink, netlink_socket, nftnetlink
 from pyswarm.worker.kernel.netlink import read_text
 from pyswarm.worker.kernel.nftnetlink import GET_CHAIN, GET_FLOWTABLE, GET_RULE, GET_TABLE
 from pyswarm.worker.kernel.scripts import Table
@@ -75,11 +75,11 @@ def listening_tcp_ports() -> set[int]:
 def listening_tcp_sockets() -> list[tuple[bytes, int]]:
     """Return each listening socket's packed address and port. Raises OSError on a kernel without `tcp_diag`."""
     sockets: list[tuple[bytes, int]] = []
-    with netfilter.new_socket(_SOCKETS) as sock:
+    with netlink_socket.new_socket(_SOCKETS) as sock:
         for family, address_bytes in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
             query = _SOCKETS_REQUEST.pack(family, socket.IPPROTO_TCP, _LISTENING)
             request = netlink.message(_GET_SOCKETS, netlink.REQUEST | netlink.DUMP, 1, query)
-            sources = map(_SOCKET_SOURCE.unpack_from, netfilter.dump(sock, request, of="sockets"))
+            sources = map(_SOCKET_SOURCE.unpack_from, netlink_socket.dump(sock, request, of="sockets"))
             sockets += [(address[:address_bytes], port) for port, address in sources]
     return sockets
 
@@ -114,6 +114,6 @@ def _dump_nftables(
 ) -> list[tuple[Table, dict[int, bytes]]]:
     """Return the table and the attributes of each table, chain or rule."""
     request = nftnetlink.message(kind, family, criteria, flags=netlink.DUMP)
-    with nullcontext(sock) if sock else netfilter.new_socket() as connection:
-        responses = map(nftnetlink.read, netfilter.dump(connection, request, of="nftables objects"))
+    with nullcontext(sock) if sock else netlink_socket.new_socket() as connection:
+        responses = map(nftnetlink.read, netlink_socket.dump(connection, request, of="nftables objects"))
         return [(Table(nft_name, read_text(attrs[_TABLE_NAME])), attrs) for nft_name, attrs in responses]

@@ -6,7 +6,7 @@ from contextlib import closing
 
 from pyswarm.common.daemon.free_memory import trim_heap
 from pyswarm.proto.errors import FailedPrecondition, Internal
-from pyswarm.worker.kernel import dumps, netfilter, netlink, nftnetlink
+from pyswarm.worker.kernel import dumps, netlink, netlink_socket, nftnetlink
 from pyswarm.worker.kernel.scripts import Table
 
 _GENERATION_ID = 1
@@ -31,7 +31,7 @@ class PacketFilter:
             getattr(self._lib, name).restype = ctypes.c_char_p
         self._lib.nft_run_cmd_from_buffer.argtypes = [ctypes.c_void_p, ctypes.c_char_p]
         self._context = self._new_context()
-        self._socket = netfilter.new_socket()
+        self._socket = netlink_socket.new_socket()
         self._idle_checks: int | None = None
 
     def run(self, script: str) -> str:
@@ -46,7 +46,7 @@ class PacketFilter:
 
     def commit(self, transaction: bytes) -> None:
         """Commit a transaction from nftnetlink.py. Raises Internal."""
-        if code := netfilter.send_request(self._socket, transaction):
+        if code := netlink_socket.send_request(self._socket, transaction):
             raise Internal(f"failed to commit an nftables transaction: {os.strerror(code)}")
 
     def tables(self) -> frozenset[Table]:
@@ -62,7 +62,7 @@ class PacketFilter:
         Rules of `iptables-legacy` are not included.
         """
         self._socket.send(nftnetlink.message(nftnetlink.GET_GENERATION, ""))
-        ((kind, _, response),) = netlink.messages(self._socket.recv(netfilter.RESPONSE_BYTES))
+        ((kind, _, response),) = netlink.messages(self._socket.recv(netlink_socket.RESPONSE_BYTES))
         if kind == netlink.ERROR:
             code = netlink.error_code(response)
             raise OSError(code, f"failed to read the nftables ruleset generation: {os.strerror(code)}")

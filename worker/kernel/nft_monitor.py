@@ -8,7 +8,7 @@ import socket
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
-from pyswarm.worker.kernel import netfilter, netlink, nftnetlink
+from pyswarm.worker.kernel import netlink, netlink_socket, nftnetlink
 from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.scripts import Table
 
@@ -41,7 +41,7 @@ class MonitoredPacketFilter(PacketFilter):
 
     def __init__(self) -> None:
         super().__init__()
-        self._monitor = netfilter.new_socket()
+        self._monitor = netlink_socket.new_socket()
         self._monitor.bind((0, 1 << (_NFNLGRP_NFTABLES - 1)))
         self._library_port: int | None = None
         self._tables: set[Table] = set()
@@ -83,7 +83,7 @@ class MonitoredPacketFilter(PacketFilter):
         datagrams: list[bytes] = []
         while True:
             try:
-                datagrams.append(self._monitor.recv(netfilter.RESPONSE_BYTES, socket.MSG_DONTWAIT))
+                datagrams.append(self._monitor.recv(netlink_socket.RESPONSE_BYTES, socket.MSG_DONTWAIT))
             except BlockingIOError:
                 return datagrams
             except OSError as error:

@@ -16,7 +16,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.worker.docker.network.addresses import TaskAddresses
-from pyswarm.worker.docker.network.connection import copy_both_ways, reset_on_close
+from pyswarm.worker.tcp_relay import copy_both_ways, reset_on_close
 
 log = get_logger(__name__)
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
-from pyswarm.worker.kernel import netfilter, netlink, nftnetlink
+from pyswarm.worker.kernel import netlink, netlink_socket, nftnetlink
 
 log = get_logger(__name__)
 
@@ -41,7 +41,7 @@ async def repair_on_table_deletion(*repairs: Callable[[], Awaitable[None]]) -> N
 
 
 def _subscribe() -> socket.socket:
-    monitor = netfilter.new_socket()
+    monitor = netlink_socket.new_socket()
     try:
         monitor.bind((0, 1 << (_NFNLGRP_NFTABLES - 1)))
     except OSError:
@@ -68,7 +68,7 @@ def _drain(monitor: socket.socket) -> bool:
     is_deleted = False
     while True:
         try:
-            datagram = monitor.recv(netfilter.RESPONSE_BYTES)
+            datagram = monitor.recv(netlink_socket.RESPONSE_BYTES)
         except BlockingIOError:
             return is_deleted
         except OSError as error:

@@ -11,9 +11,9 @@ from lib.timeouts import eventually
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.worker.docker.network import addresses, relay
-from pyswarm.worker.docker.network.connection import reset_on_close
 from pyswarm.worker.docker.network.engine_network import EngineNetwork
 from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.tcp_relay import reset_on_close
 
 HOST = "127.0.0.1"
 

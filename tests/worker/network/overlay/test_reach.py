@@ -11,7 +11,7 @@ from lib.names_node import until
 from lib.network.overlay_nodes import PORT, Box, Nodes, endpoint, observed_source, port_of
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
-from pyswarm.worker.kernel import netfilter, netlink
+from pyswarm.worker.kernel import netlink, netlink_socket
 from pyswarm.worker.kernel.conntrack import Conntrack
 from pyswarm.worker.kernel.netlink import attributes
 from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
@@ -205,7 +205,7 @@ def seconds_left(sock: socket.socket, port: int) -> int:
     """Return how long the kernel still remembers the connection to a port (linux/netfilter/nfnetlink_conntrack.h)."""
     get, original, protocol, destination_port, timeout = 0x101, 1, 2, 3, 7
     request = netlink.message(get, netlink.REQUEST | netlink.DUMP, 1, bytes([socket.AF_INET, 0, 0, 0]))
-    entries = [attributes(body[4:]) for body in netfilter.dump(sock, request, of="connections")]
+    entries = [attributes(body[4:]) for body in netlink_socket.dump(sock, request, of="connections")]
     ports = [attributes(attributes(each[original])[protocol]).get(destination_port) for each in entries]
     return int.from_bytes(entries[ports.index(port.to_bytes(2))][timeout])
 
@@ -215,7 +215,7 @@ def test_an_idle_connection_is_remembered_for_days_and_a_half_closed_one_for_mos
 ) -> None:
     listening = topology.far.listen("10.0.0.4", 999)  # no other test's, so the connection is known by it
     calling = topology.client.call("10.0.15.2", 999)
-    with listening.accept()[0] as accepted, closing(topology.nodes[1].router.run(netfilter.new_socket)) as sock:
+    with listening.accept()[0] as accepted, closing(topology.nodes[1].router.run(netlink_socket.new_socket)) as sock:
         accepted.settimeout(calling.gettimeout())
         until(lambda: seconds_left(sock, 999) > 4 * 24 * 3600)
         calling.shutdown(socket.SHUT_WR)
