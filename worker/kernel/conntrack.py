@@ -72,7 +72,7 @@ class Conntrack:
 
     def _dump(self, family: int, criteria: bytes) -> Iterator[ConntrackEntry]:
         request = netlink.message(_GET, netlink.REQUEST | netlink.DUMP, 1, _HEADER.pack(family, 0, 0) + criteria)
-        for body in netlink_socket.dump(self._socket, request, of="conntrack entries"):
+        for body in netlink_socket.dump(self._socket, request, action="list conntrack entries"):
             entry = attributes(body[_HEADER.size :])
             if (
                 attributes(attributes(entry.get(_INFO, b"")).get(_INFO_TCP, b"")).get(_TCP_STATE)

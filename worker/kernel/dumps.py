@@ -79,7 +79,7 @@ def listening_tcp_sockets() -> list[tuple[bytes, int]]:
         for family, address_bytes in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
             query = _SOCKETS_REQUEST.pack(family, socket.IPPROTO_TCP, _LISTENING)
             request = netlink.message(_GET_SOCKETS, netlink.REQUEST | netlink.DUMP, 1, query)
-            sources = map(_SOCKET_SOURCE.unpack_from, netlink_socket.dump(sock, request, of="sockets"))
+            sources = map(_SOCKET_SOURCE.unpack_from, netlink_socket.dump(sock, request, action="list sockets"))
             sockets += [(address[:address_bytes], port) for port, address in sources]
     return sockets
 
@@ -115,5 +115,5 @@ def _dump_nftables(
     """Return the table and the attributes of each table, chain or rule."""
     request = nftnetlink.message(kind, family, criteria, flags=netlink.DUMP)
     with nullcontext(sock) if sock else netlink_socket.new_socket() as connection:
-        responses = map(nftnetlink.read, netlink_socket.dump(connection, request, of="nftables objects"))
+        responses = map(nftnetlink.read, netlink_socket.dump(connection, request, action="list nftables objects"))
         return [(Table(nft_name, read_text(attrs[_TABLE_NAME])), attrs) for nft_name, attrs in responses]

@@ -3,8 +3,6 @@
 This notices any change, such as a deleted set element or an inserted rule, without listing the tables.
 """
 
-import errno
-import socket
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
@@ -12,7 +10,6 @@ from pyswarm.worker.kernel import netlink, netlink_socket, nftnetlink
 from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.scripts import Table
 
-_NFNLGRP_NFTABLES = 7
 _NFT_MSG_NEWGEN = 15
 _TABLE_NAME = 1
 """The first attribute of every other notification, whether it is about a table, chain, rule, set or element."""
@@ -41,8 +38,7 @@ class MonitoredPacketFilter(PacketFilter):
 
     def __init__(self) -> None:
         super().__init__()
-        self._monitor = netlink_socket.new_socket()
-        self._monitor.bind((0, 1 << (_NFNLGRP_NFTABLES - 1)))
+        self._monitor = netlink_socket.subscribe(netlink_socket.NFTABLES_GROUPS)
         self._library_port: int | None = None
         self._tables: set[Table] = set()
         self._has_overflowed = False
@@ -80,16 +76,9 @@ class MonitoredPacketFilter(PacketFilter):
         return datagrams
 
     def _receive(self) -> list[bytes]:
-        datagrams: list[bytes] = []
-        while True:
-            try:
-                datagrams.append(self._monitor.recv(netlink_socket.RESPONSE_BYTES, socket.MSG_DONTWAIT))
-            except BlockingIOError:
-                return datagrams
-            except OSError as error:
-                if error.errno != errno.ENOBUFS:
-                    raise
-                self._has_overflowed = True
+        datagrams = list(netlink_socket.pending(self._monitor))
+        self._has_overflowed |= None in datagrams
+        return [datagram for datagram in datagrams if datagram is not None]
 
     def _record(self, datagrams: Iterable[bytes]) -> None:
         for datagram in datagrams:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from pyswarm.worker.kernel import ethtool, netlink
+from pyswarm.worker.kernel.netlink_socket import RESPONSE_BYTES, new_socket
 from pyswarm.worker.kernel.rtnetlink.addresses import Address, decode_address, decode_labelled_address, get_addresses
 from pyswarm.worker.kernel.rtnetlink.links import Link, State, decode_link, decode_state, get_link
 from pyswarm.worker.kernel.rtnetlink.neighbours import (
@@ -40,7 +41,6 @@ _NETLINK_LEVEL, _NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK = 27
 _EXT_ACK_MESSAGE = 1
 _EXT_ACK_OFFSET = 4 + netlink.HEADER.size
 
-_RESPONSE_BYTES = 64 * 1024
 _BATCH_SIZE = 128
 """Requests in one datagram. Each may fail, and a socket's default buffer holds about 200 responses."""
 
@@ -52,7 +52,7 @@ class RtnetlinkSocket:
     """A netlink socket, bound to the network namespace of the thread that created it."""
 
     def __init__(self) -> None:
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
+        self._socket = new_socket(socket.NETLINK_ROUTE)
         for option in (_NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK):
             self._socket.setsockopt(_NETLINK_LEVEL, option, 1)
         self._socket.bind((0, 0))
@@ -152,7 +152,7 @@ class RtnetlinkSocket:
     def _get_link(self, name: str, decode: Callable[[bytes], T]) -> T | None:
         kind, flags, body = get_link(name)
         self._socket.send(netlink.message(kind, flags | netlink.REQUEST, 1, body))
-        ((kind, _, response),) = netlink.messages(self._socket.recv(_RESPONSE_BYTES))
+        ((kind, _, response),) = netlink.messages(self._socket.recv(RESPONSE_BYTES))
         if kind != netlink.ERROR:
             return decode(response)
         if netlink.error_code(response) != errno.ENODEV:
@@ -170,7 +170,7 @@ class RtnetlinkSocket:
         )
         errors = []
         while True:
-            for kind, number, body in netlink.messages(self._socket.recv(_RESPONSE_BYTES)):
+            for kind, number, body in netlink.messages(self._socket.recv(RESPONSE_BYTES)):
                 if kind == netlink.ERROR and netlink.error_code(body):
                     errors.append((number, body))
                 if kind == netlink.ERROR and number == last:
@@ -181,7 +181,7 @@ class RtnetlinkSocket:
         self._socket.send(netlink.message(request_type, flags | netlink.REQUEST | netlink.DUMP, 1, body))
         bodies: list[bytes] = []
         while True:
-            for kind, _, response in netlink.messages(self._socket.recv(_RESPONSE_BYTES)):
+            for kind, _, response in netlink.messages(self._socket.recv(RESPONSE_BYTES)):
                 if kind not in (netlink.DONE, netlink.ERROR):
                     bodies.append(response)
                 elif netlink.error_code(response) in (0, errno.ENOENT):  # a table without routes does not exist

@@ -5,7 +5,7 @@ import socket
 import sys
 from collections.abc import Iterable
 
-from pyswarm.worker.kernel import netlink
+from pyswarm.worker.kernel import netlink, netlink_socket
 from pyswarm.worker.kernel.rtnetlink.links import concerns_retired_link
 
 LINK_GROUPS = (1,)
@@ -30,7 +30,7 @@ class Watch:
     """A netlink socket that receives change notifications for the namespace of the thread that created it."""
 
     def __init__(self, groups: Iterable[int] = _GROUPS) -> None:
-        self._socket = _subscribe(groups)
+        self._socket = netlink_socket.subscribe(groups, socket.NETLINK_ROUTE)
 
     def sender_ports(self) -> set[int]:
         """Return the netlink ports that changed something since the last call; 0 where the sender is unknown.
@@ -38,19 +38,14 @@ class Watch:
         Changes to retired links are ignored.
         """
         ports: set[int] = set()
-        while True:
-            try:
-                message = self._socket.recv(_READ_BYTES)
-            except BlockingIOError:
-                return ports
-            except OSError as error:
-                if error.errno != errno.ENOBUFS:
-                    raise
-                ports.add(0)  # the socket buffer overflowed
-            else:
-                _, kind, _, _, port = netlink.HEADER.unpack_from(message)
-                if kind != _RTM_DELNETCONF and not concerns_retired_link(kind, message[netlink.HEADER.size :]):
-                    ports.add(port)
+        for message in netlink_socket.pending(self._socket, _READ_BYTES):
+            if message is None:
+                ports.add(0)
+                continue
+            _, kind, _, _, port = netlink.HEADER.unpack_from(message)
+            if kind != _RTM_DELNETCONF and not concerns_retired_link(kind, message[netlink.HEADER.size :]):
+                ports.add(port)
+        return ports
 
     def close(self) -> None:
         self._socket.close()
@@ -60,7 +55,7 @@ class PeerWatch:
     """Receives the changes of the namespaces at the other ends of the calling thread's veth pairs."""
 
     def __init__(self) -> None:
-        self._socket = _subscribe(_PEER_GROUPS)
+        self._socket = netlink_socket.subscribe(_PEER_GROUPS, socket.NETLINK_ROUTE)
         self._socket.setsockopt(_SOL_NETLINK, _LISTEN_ALL_NSID, 1)
 
     def changed_namespaces(self) -> set[int] | None:
@@ -83,13 +78,6 @@ class PeerWatch:
 
     def close(self) -> None:
         self._socket.close()
-
-
-def _subscribe(groups: Iterable[int]) -> socket.socket:
-    kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
-    subscriber = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
-    subscriber.bind((0, sum(1 << (group - 1) for group in groups)))
-    return subscriber
 
 
 def _is_learned_neighbour(message: bytes) -> bool:

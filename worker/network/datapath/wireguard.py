@@ -5,8 +5,6 @@ overlay decides what is routed through it. Methods block briefly: call them from
 """
 
 import errno
-import os
-import socket
 from collections.abc import Collection, Iterable
 from contextlib import closing
 from pathlib import Path
@@ -14,7 +12,7 @@ from pathlib import Path
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.kernel import namespaces, netlink, rtnetlink
+from pyswarm.worker.kernel import namespaces, netlink, netlink_socket, rtnetlink
 from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, Route, RtnetlinkSocket
 from pyswarm.worker.network.datapath import keys
 from pyswarm.worker.network.datapath import wireguard_messages as messages
@@ -26,7 +24,6 @@ DEVICE = "pswwg"
 
 _TUNNEL_ADDRESS_PREFIX_LENGTH = 8
 _GENERIC_NETLINK = 16
-_RESPONSE_BYTES = 64 * 1024
 
 
 class WireGuard:
@@ -92,7 +89,7 @@ class _ControlSocket:
     """A generic netlink socket for the device, in the namespace of the thread that created it."""
 
     def __init__(self) -> None:
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _GENERIC_NETLINK)
+        self._socket = netlink_socket.new_socket(_GENERIC_NETLINK)
         self._family = 0
 
     def read(self) -> WireGuardDevice:
@@ -114,16 +111,8 @@ class _ControlSocket:
         self._socket.close()
 
     def _exchange(self, family: int, flags: int, body: bytes) -> list[bytes]:
-        self._socket.send(netlink.message(family, netlink.REQUEST | flags, 1, body))
-        responses: list[bytes] = []
-        while True:
-            for kind, _, response in netlink.messages(self._socket.recv(_RESPONSE_BYTES)):
-                if kind not in (netlink.ERROR, netlink.DONE):
-                    responses.append(response)
-                elif code := netlink.error_code(response):
-                    raise OSError(code, f"WireGuard netlink request failed: {os.strerror(code)}")
-                else:
-                    return responses
+        request = netlink.message(family, netlink.REQUEST | flags, 1, body)
+        return list(netlink_socket.dump(self._socket, request, action="read or configure the WireGuard device"))
 
 
 def _wireguard_peers(peers: Iterable[Peer | None], place: LocalNodeInfo) -> dict[bytes, WireGuardPeer]:

@@ -13,9 +13,11 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from pyswarm.common.descriptors import wait_until_ready
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.worker.network.standalone.access_rules import ProxiedPort
+from pyswarm.worker.tcp_relay import copy_both_ways
 
 log = get_logger(__name__)
 
@@ -187,37 +189,18 @@ async def _relay_tcp(client: socket.socket, port: ProxiedPort) -> None:
         with _new_socket(socket.AF_INET, socket.SOCK_STREAM) as upstream:
             async with asyncio.timeout(CONNECT_SECONDS):
                 await asyncio.get_running_loop().sock_connect(upstream, port.target)
-            async with asyncio.TaskGroup() as group:
-                for source, sink in ((client, upstream), (upstream, client)):
-                    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    sink.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                    group.create_task(_copy(source, sink), name="port-proxy-copy")
+            await copy_both_ways(client, upstream)
     except* OSError as errors:
         log.debug("a relayed connection failed", port=port.host_port, reason=str(errors.exceptions[0]))
 
 
-async def _copy(source: socket.socket, sink: socket.socket) -> None:
-    loop = asyncio.get_running_loop()
-    while data := await loop.sock_recv(source, _BUFFER_BYTES):
-        await loop.sock_sendall(sink, data)
-        del data  # an idle connection must not hold on to its last buffer
-        await asyncio.sleep(0)  # neither call yields while its socket is ready
-    sink.shutdown(socket.SHUT_WR)
-
-
 async def _receive_datagram(listener: socket.socket) -> tuple[bytes, _Flow]:
     """asyncio has no recvmsg, which is the only call that reports a datagram's destination."""
-    loop = asyncio.get_running_loop()
     while True:
         with suppress(BlockingIOError):
             datagram, ancillary, _, client = listener.recvmsg(_BUFFER_BYTES, socket.CMSG_SPACE(_PKTINFO.size))
             return datagram, _Flow(client, _PKTINFO.unpack(ancillary[0][2])[0])
-        is_readable = asyncio.Event()
-        loop.add_reader(listener, is_readable.set)
-        try:
-            await is_readable.wait()
-        finally:
-            loop.remove_reader(listener)
+        await wait_until_ready(listener.fileno(), to_write=False)
 
 
 async def _relay_udp_replies(listener: socket.socket, flow: _Flow, flows: dict[_Flow, socket.socket]) -> None:

@@ -205,7 +205,7 @@ def seconds_left(sock: socket.socket, port: int) -> int:
     """Return how long the kernel still remembers the connection to a port (linux/netfilter/nfnetlink_conntrack.h)."""
     get, original, protocol, destination_port, timeout = 0x101, 1, 2, 3, 7
     request = netlink.message(get, netlink.REQUEST | netlink.DUMP, 1, bytes([socket.AF_INET, 0, 0, 0]))
-    entries = [attributes(body[4:]) for body in netlink_socket.dump(sock, request, of="connections")]
+    entries = [attributes(body[4:]) for body in netlink_socket.dump(sock, request, action="list connections")]
     ports = [attributes(attributes(each[original])[protocol]).get(destination_port) for each in entries]
     return int.from_bytes(entries[ports.index(port.to_bytes(2))][timeout])
 
