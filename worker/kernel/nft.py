@@ -44,6 +44,11 @@ class PacketFilter:
             raise Internal(f"failed to apply nftables rules: {error.decode(errors='replace').strip()}")
         return output.decode(errors="replace")  # other programs' comments may contain any bytes
 
+    def run_each(self, *scripts: str) -> None:
+        """Run each script that is not empty as its own transaction. Raises like `run`."""
+        for script in filter(None, scripts):
+            self.run(script)
+
     def commit(self, transaction: bytes) -> None:
         """Commit a transaction from nftnetlink.py. Raises Internal."""
         if code := netlink_socket.send_request(self._socket, transaction):

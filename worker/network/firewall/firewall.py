@@ -119,8 +119,7 @@ class Firewall:
             self._forwarding.disable_own(needed_by_others=needed)
         self._forwarding.forget()
         self._policy, self._members, self._rule_counts = None, None, dumps.RuleCounts()
-        if script := scripts.removal_with_shadows([TABLE], dumps.tables()):
-            self._filter.run(script)
+        self._filter.run_each(scripts.removal_with_shadows([TABLE], dumps.tables()))
 
     def close(self) -> None:
         """Release descriptors; the table and the filter stay."""

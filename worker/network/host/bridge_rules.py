@@ -9,9 +9,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import NamedTuple
 
-from pyswarm.common.log import get_logger
 from pyswarm.common.values.resolv_conf import loopback_resolver
-from pyswarm.proto.errors import Internal
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.worker.kernel import dumps, scripts
 from pyswarm.worker.kernel.nft import PacketFilter
@@ -21,10 +19,9 @@ from pyswarm.worker.network.host.forwarding import OtherFirewalls
 from pyswarm.worker.network.host.isolation import IsolatedContainer
 from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, HOST_PORTS, IPV4, IPV6, Family
 from pyswarm.worker.network.host.ports import OpenPorts, Port, PortTargets
+from pyswarm.worker.network.repair.owned_tables import OwnedTables, TableScripts
 
-log = get_logger(__name__)
-
-_ALL_TABLES = (*map(ports.table_of, FAMILIES), *isolation.TABLES)
+TABLES = (*map(ports.table_of, FAMILIES), *isolation.TABLES)
 _NAMED_PORTS_MAX = 8
 
 
@@ -61,8 +58,7 @@ class BridgeRules:
         """The host's loopback address to which the current rules redirect containers' DNS queries."""
         self._isolated: dict[str, IsolatedContainer] = {}
         self._has_isolation = self._has_reply_only = False
-        self._needs_rewrite = True
-        self._rule_counts = dumps.RuleCounts()
+        self.tables = OwnedTables(packet_filter, TABLES, self._desired_tables)
 
     def start(
         self,
@@ -79,13 +75,13 @@ class BridgeRules:
         self._has_reply_only = not all(container.allows_egress for container in isolated.values())
         self.families = FAMILIES if has_ipv6 else (IPV4,)
         self._other_firewalls.add_rules(self.families)
-        self.rewrite()
+        self.tables.rewrite()
 
     def ensure_ipv6(self) -> None:
         if self.families != FAMILIES:
             self.families = FAMILIES
             self._other_firewalls.add_rules(self.families)
-            self.rewrite()
+            self.tables.rewrite()
 
     def change_ports(
         self, task_id: str, *, removed: PortTargets, added: PortTargets, set_members: frozenset[SetMember]
@@ -101,42 +97,28 @@ class BridgeRules:
             script += _set_lines("add", table, set_members - previous)
         if any(port.family == IPV6 for port, _ in removed | added):
             script += self._update_host_ports()
-        self._change(partial(self._filter.run, script))
+        self.tables.change(partial(self._filter.run, script))
 
     def set_isolation(self, task_id: str, isolated: IsolatedContainer | None) -> None:
         """Set a container's isolation rules, or remove them with None."""
         previous = self._isolated.pop(task_id, None)
         if isolated is not None:
             self._isolated[task_id] = isolated
-            self._needs_rewrite |= not self._has_isolation or not (isolated.allows_egress or self._has_reply_only)
+            has_rules = self._has_isolation and (isolated.allows_egress or self._has_reply_only)
+            self.tables.needs_rewrite |= not has_rules
             self._has_isolation = True
             self._has_reply_only |= not isolated.allows_egress
         if previous != isolated:
-            self._change(partial(self._filter.commit, isolation.change(removed=previous, added=isolated)))
-
-    def rewrite(self) -> None:
-        """Replace all tables."""
-        self._needs_rewrite, self._resolver = True, self._host_resolver()
-        self._host_ports = self._find_host_ports()
-        existing, desired = dumps.tables(), self._desired_tables()
-        steps = [step for table, script in desired.items() for step in scripts.replacement(table, script, existing)]
-        steps.append(scripts.removal_with_shadows([table for table in _ALL_TABLES if table not in desired], existing))
-        for step in filter(None, steps):
-            self._filter.run(step)
-        self._needs_rewrite, self._rule_counts = False, dumps.RuleCounts(desired)
+            self.tables.change(partial(self._filter.commit, isolation.change(removed=previous, added=isolated)))
 
     def resync(self, *, have_rules_changed: bool) -> bool:
         """Restore removed rules, and follow the host's resolver and listeners. Return whether anything changed."""
-        is_stale = self._needs_rewrite or self._host_resolver() != self._resolver
-        if have_rules_changed and not self._rule_counts.is_intact():
-            log.warning("the node's nftables rules were removed: restoring them")
-            is_stale = True
-        if is_stale:
-            self.rewrite()
+        self.tables.needs_rewrite |= self._host_resolver() != self._resolver
+        is_stale = self.tables.resync(have_rules_changed=have_rules_changed)
         if have_rules_changed:
             self._other_firewalls.add_rules(self.families)
         if script := self._update_host_ports():
-            self._change(partial(self._filter.run, script))
+            self.tables.change(partial(self._filter.run, script))
         return is_stale or bool(script)
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
@@ -150,11 +132,11 @@ class BridgeRules:
         return (NetworkTrouble(message, remedy),)
 
     def remove_everything(self) -> None:
-        if script := scripts.removal_with_shadows(_ALL_TABLES, dumps.tables()):
-            self._filter.run(script)
+        self._filter.run_each(scripts.removal_with_shadows(TABLES, dumps.tables()))
         self._other_firewalls.remove_rules()
 
-    def _desired_tables(self) -> dict[Table, Callable[[Table], str]]:
+    def _desired_tables(self) -> TableScripts:
+        self._resolver, self._host_ports = self._host_resolver(), self._find_host_ports()
         tables: dict[Table, Callable[[Table], str]] = {}
         for family in self.families:
             tables[ports.table_of(family)] = partial(self._ports_table_script, family=family)
@@ -193,17 +175,6 @@ class BridgeRules:
             for number in listeners.ipv6_listening_ports(protocol)
         )
         return frozenset(port for port in in_use if any(t.address in addresses for t in self.open_ports.targets(port)))
-
-    def _change(self, work: Callable[[], object]) -> None:
-        """Apply an incremental change. If the tables are not as expected, replace them instead."""
-        if not self._needs_rewrite:
-            try:
-                work()
-            except Internal as error:
-                log.warning("failed to update the node's nftables rules: rewriting them", reason=str(error))
-            else:
-                return
-        self.rewrite()
 
     def _host_resolver(self) -> str:
         try:

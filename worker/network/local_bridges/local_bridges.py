@@ -9,8 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from pyswarm.common.log import get_logger
-from pyswarm.proto.errors import Internal, SwarmError
-from pyswarm.worker.kernel import dumps, scripts
+from pyswarm.proto.errors import SwarmError
 from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.rtnetlink import RetiredLinks, RtnetlinkSocket
 from pyswarm.worker.network.firewall.firewall import Firewall
@@ -21,6 +20,7 @@ from pyswarm.worker.network.local_bridges.device import BridgeDevice
 from pyswarm.worker.network.local_bridges.layout import PORT_GROUP, BridgePort, LocalNetwork
 from pyswarm.worker.network.local_bridges.rules import TABLE, Element
 from pyswarm.worker.network.local_bridges.veths import BridgeVeths
+from pyswarm.worker.network.repair.owned_tables import OwnedTables, TableScripts
 from pyswarm.worker.network.repair.periodic_repair import log_restored, run_all
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 
@@ -41,9 +41,11 @@ class LocalBridges:
         overlay_namespace: Path,
     ) -> None:
         self._firewall = firewall
-        self._table = BridgesTable(
-            packet_filter, firewall.cloud_rules, mark=mark, allow_direct_routing=allow_direct_routing
-        )
+        self._filter = packet_filter
+        self._table_script = partial(rules.table_script, mark=mark, allow_direct_routing=allow_direct_routing)
+        self._elements: set[Element] = set()
+        self.tables = OwnedTables(packet_filter, [TABLE], self._desired_tables)
+        """Once created, the table stays until the next start, because deletion is slow."""
         self._namespaces_directory = namespaces_directory
         self._overlay_namespace = overlay_namespace
         self._other_firewalls = LocalBridgeFirewalls(packet_filter)
@@ -103,21 +105,18 @@ class LocalBridges:
     def resync(self, *, have_rules_changed: bool) -> None:
         """Restore what other programs have removed or changed. A failing step does not block the others."""
         run_all(
-            partial(self._table.resync, have_rules_changed=have_rules_changed),
+            partial(self.tables.resync, have_rules_changed=have_rules_changed),
             *(partial(_restore, bridge) for bridge in self._bridges.values()),
             partial(self._update_firewalls, have_rules_changed=have_rules_changed),
             self._veths.restore,
             self._retired.sweep,
         )
 
-    def rewrite_rules(self) -> None:
-        self._table.rewrite()
-
     def remove_everything(self) -> None:
         for container_id in list(self._ports):
             self.remove(container_id)
         self._retired.sweep()
-        self._table.rewrite()
+        self.tables.rewrite()
         self._other_firewalls.remove_rules()
 
     def close(self) -> None:
@@ -175,10 +174,16 @@ class LocalBridges:
         return bridge
 
     def _update_table(self) -> None:
-        bridges = self._bridges.values()
-        self._table.set_elements(
-            {item for bridge in bridges for item in rules.elements_of(bridge.network, bridge.name)}
-        )
+        desired = {item for bridge in self._bridges.values() for item in rules.elements_of(bridge.network, bridge.name)}
+        previous, self._elements = self._elements, desired
+        self.tables.needs_rewrite |= bool(desired) and not self.tables.existing
+        script = rules.change(TABLE, removed=previous - desired, added=desired - previous)
+        self.tables.change(partial(self._filter.run_each, script))
+
+    def _desired_tables(self) -> TableScripts:
+        if not self._elements:
+            return {}
+        return {TABLE: lambda table: self._firewall.cloud_rules() + self._table_script(table, self._elements)}
 
     def _update_firewalls(self, *, have_rules_changed: bool = False) -> None:
         bridges = self._bridges.values()
@@ -197,45 +202,3 @@ def _log_failure(step: Callable[[], object], **subject: str) -> None:
         step()
     except (SwarmError, OSError) as error:
         log.warning("failed to set up a local network's link", reason=str(error), **subject)
-
-
-class BridgesTable:
-    """The nftables table of local networks. Once created, it stays until the next start, because deletion is slow."""
-
-    def __init__(
-        self, packet_filter: PacketFilter, cloud_rules: Callable[[], str], *, mark: int, allow_direct_routing: bool
-    ) -> None:
-        self._cloud_rules = cloud_rules
-        self._filter = packet_filter
-        self._script = partial(rules.table_script, mark=mark, allow_direct_routing=allow_direct_routing)
-        self._elements: set[Element] = set()
-        self._exists = False
-        self._needs_rewrite = True
-        self._rule_counts = dumps.RuleCounts()
-
-    def set_elements(self, desired: set[Element]) -> None:
-        previous, self._elements = self._elements, desired
-        if self._needs_rewrite or (desired and not self._exists):
-            self.rewrite()
-        elif script := rules.change(TABLE, removed=previous - desired, added=desired - previous):
-            try:
-                self._filter.run(script)
-            except Internal as error:
-                log.warning("failed to update the rules of local networks: rewriting them", reason=str(error))
-                self.rewrite()
-
-    def resync(self, *, have_rules_changed: bool) -> None:
-        """Restore what other programs have removed."""
-        if self._needs_rewrite or (have_rules_changed and not self._rule_counts.is_intact()):
-            self.rewrite()
-
-    def rewrite(self) -> None:
-        self._needs_rewrite, self._exists, existing = True, bool(self._elements), dumps.tables()
-        cloud_rules = self._cloud_rules() if self._exists else ""
-        if self._exists:
-            steps = scripts.replacement(TABLE, lambda table: self._script(table, self._elements), existing)
-        else:
-            steps = [scripts.removal_with_shadows([TABLE], existing)]
-        for step in filter(None, steps):
-            self._filter.run(cloud_rules + step)
-        self._needs_rewrite, self._rule_counts = False, dumps.RuleCounts([TABLE] if self._exists else [])

@@ -39,8 +39,7 @@ class EngineForwarding:
             ports = {*ports, *(self._ports or ())}
             forwarding.allow_marked_connections(self._mark)
             script = partial(table_script, ports=ports, address=self._address, mark=self._mark)
-            for step in scripts.replacement(ENGINE_TABLE, script, existing):
-                self._filter.run(step)
+            self._filter.run_each(*scripts.replacement(ENGINE_TABLE, script, existing))
             self._ports, self._rule_counts = frozenset(ports), dumps.RuleCounts([ENGINE_TABLE])
 
     def extend(self, ports: Collection[EnginePort]) -> None:
@@ -72,16 +71,14 @@ class EngineForwarding:
 
     def _update(self, ports: frozenset[EnginePort]) -> None:
         assert self._ports is not None, "the table exists"
-        if script := _changes(ENGINE_TABLE, old=self._ports, new=ports):
-            self._filter.run(script)
+        self._filter.run_each(_changes(ENGINE_TABLE, old=self._ports, new=ports))
         self._ports = ports
 
     def _exists(self, existing: Container[Table]) -> bool:
         return self._ports is not None or ENGINE_TABLE in existing or ENGINE_TABLE.shadow in existing
 
     def _remove(self, existing: Container[Table]) -> None:
-        if script := scripts.removal_with_shadows([ENGINE_TABLE], existing):
-            self._filter.run(script)
+        self._filter.run_each(scripts.removal_with_shadows([ENGINE_TABLE], existing))
         forwarding.disallow_marked_connections(self._mark)
         self._ports = None
 

@@ -136,7 +136,7 @@ class Mesh:
         try:
             with self._changing():
                 affected_ports = change(state)
-                self._run(state.slots.script())
+                self._filter.run_each(state.slots.script())
                 self._forwarded.flush_stale(state, affected_ports or ())
         except (SwarmError, OSError) as error:
             log.warning(failure_message, reason=str(error))
@@ -181,8 +181,7 @@ class Mesh:
         for family in config.families:
             table_script = partial(state.slots.table_script, family=family, chains=rules.chains(family, local_node))
             steps += scripts.replacement(rules.table_of(family), table_script, tables)
-        for step in steps:
-            self._filter.run(step)
+        self._filter.run_each(*steps)
         self._rule_counts = dumps.RuleCounts(
             [*([EGRESS] if state.peers else []), *map(rules.table_of, config.families)]
         )
@@ -191,7 +190,7 @@ class Mesh:
 
     def _remove_tunnel(self, tables: frozenset[scripts.Table]) -> None:
         if EGRESS in tables or self._device.exists():
-            self._run(scripts.removal_with_shadows([EGRESS], tables))
+            self._filter.run_each(scripts.removal_with_shadows([EGRESS], tables))
             self._other_firewalls.remove_rules()
             self._forwarded.delete_all()
             self._device.remove()
@@ -214,7 +213,7 @@ class Mesh:
         removed = lines("delete", peers=[old.number for old, new in difference.peers if old and not new])
         added = lines("add", peers=[new.number for old, new in difference.peers if new and not old])
         self._device.follow(difference.peers)
-        self._run(removed + added + state.slots.script())
+        self._filter.run_each(removed + added + state.slots.script())
         if difference.lost:
             self._forwarded.flush_all_stale(state, config.families)
         else:
@@ -241,7 +240,7 @@ class Mesh:
                 self._other_firewalls.add_rules(config.families)
         self._engines.resync(state.engine_ports, have_rules_changed=have_rules_changed)
         toggled = state.exclude(listeners.listening_ports())
-        self._run(state.slots.script())
+        self._filter.run_each(state.slots.script())
         self._forwarded.flush_stale(state, toggled)
         self.problems = state.problems()
         return True
@@ -257,7 +256,7 @@ class Mesh:
         self.converge(self._views)
 
     def _tear_down(self) -> None:
-        self._run(scripts.removal_with_shadows(rules.BALANCING_TABLES, dumps.tables()))
+        self._filter.run_each(scripts.removal_with_shadows(rules.BALANCING_TABLES, dumps.tables()))
         self._other_firewalls.remove_rules()
         self._forwarded.delete_all()
         self._device.remove()
@@ -270,10 +269,6 @@ class Mesh:
 
     def _local_node(self, state: MeshState) -> LocalNode:
         return LocalNode(state.place.number, self._data_path.address, self._mark, state.mtu)
-
-    def _run(self, script: str) -> None:
-        if script:
-            self._filter.run(script)
 
     @contextmanager
     def _changing(self) -> Iterator[None]:

@@ -18,12 +18,12 @@ from pyswarm.worker.network.firewall.firewall import Firewall, FirewallSettings
 from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
 from pyswarm.worker.network.host import isolation, listeners, nat64
 from pyswarm.worker.network.host.bridge import Bridge
+from pyswarm.worker.network.host.bridge_rules import TABLES as BRIDGE_TABLES
 from pyswarm.worker.network.host.bridge_rules import BridgeRules, SetMember
 from pyswarm.worker.network.host.isolation import IsolatedContainer
 from pyswarm.worker.network.host.joining import AttachOptions
 from pyswarm.worker.network.host.plan import (
     ACCESS_TABLES,
-    FAMILIES,
     IPV4,
     IPV6,
     LEGACY_GATEWAYS_LINK,
@@ -33,7 +33,7 @@ from pyswarm.worker.network.host.plan import (
     TRANSLATED,
     host_link,
 )
-from pyswarm.worker.network.host.ports import Port, PortTargets, opened, table_of
+from pyswarm.worker.network.host.ports import Port, PortTargets, opened
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
 from pyswarm.worker.network.mesh.mesh import Mesh
 from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
@@ -45,7 +45,6 @@ from pyswarm.worker.network.standalone.sandbox import Sandbox
 if TYPE_CHECKING:
     from pyswarm.worker.network.local_bridges.local_bridges import LocalBridges
 _NO_PORTS: PortTargets = frozenset()
-_BRIDGE_TABLES = (*map(table_of, FAMILIES), *isolation.TABLES)
 
 
 class HostSettings(NamedTuple):
@@ -241,7 +240,7 @@ class HostSide:
     def release_unused_subnets(self, addresses: Collection[str]) -> None:
         if self.bridge.release_unused_subnets(addresses):
             self._firewall.converge(self.bridge.subnets)
-            self._rules.rewrite()
+            self._rules.tables.rewrite()
 
     def resync(self) -> None:
         """Restore what other programs have removed or changed. A failing step does not block the others."""
@@ -269,14 +268,14 @@ class HostSide:
         if changes.may_affect([FIREWALL_TABLE]):
             self._firewall.invalidate()
             steps.append(partial(self._firewall.converge, self.bridge.subnets))
-        if changes.may_affect(_BRIDGE_TABLES):
-            steps += [self._rules.rewrite, lambda: self._flush_stale_flows(self._rules.open_ports.counts())]
+        if changes.may_affect(BRIDGE_TABLES):
+            steps += [self._rules.tables.rewrite, lambda: self._flush_stale_flows(self._rules.open_ports.counts())]
         if changes.may_affect(ACCESS_TABLES):
-            steps.append(self.host_access.rewrite)
+            steps.append(self.host_access.tables.rewrite)
         if changes.may_affect([LOCAL_BRIDGES_TABLE]) and self._local_bridges is not None:
-            steps.append(self._local_bridges.rewrite_rules)
+            steps.append(self._local_bridges.tables.rewrite)
         run_all(*steps)
-        tables = (FIREWALL_TABLE, *_BRIDGE_TABLES, *ACCESS_TABLES, LOCAL_BRIDGES_TABLE, *MESH_TABLES)
+        tables = (FIREWALL_TABLE, *BRIDGE_TABLES, *ACCESS_TABLES, LOCAL_BRIDGES_TABLE, *MESH_TABLES)
         log_restored(changes.describe(tables))
 
     def _restore_rules(self) -> None:
@@ -284,7 +283,7 @@ class HostSide:
         have_rules_changed = generation != self._checked_generation
         if self._rules.resync(have_rules_changed=have_rules_changed):
             self._flush_stale_flows(self._rules.open_ports.counts())
-        parts = [part for part in (self.mesh, self._local_bridges, self.host_access) if part is not None]
+        parts = [part for part in (self.mesh, self._local_bridges, self.host_access.tables) if part is not None]
         run_all(*(partial(part.resync, have_rules_changed=have_rules_changed) for part in parts))
         self._checked_generation = generation
 

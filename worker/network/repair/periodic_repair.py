@@ -46,7 +46,7 @@ async def repair_periodically(
     await run_periodically(attempt, interval_seconds=interval_seconds, at_once=at_once)
 
 
-def run_all(*steps: Callable[[], None]) -> None:
+def run_all(*steps: Callable[[], object]) -> None:
     """Run every step, even after one has failed, and then raise the first SwarmError or OSError."""
     errors: list[SwarmError | OSError] = []
     for step in steps:

@@ -61,7 +61,7 @@ def test_a_cloud_machines_fence_is_back_no_later_than_the_rules_that_let_replies
 
             def restore_only_local_bridges() -> None:
                 node.command("nft", "flush", "ruleset")
-                host._side.local_bridges.rewrite_rules()
+                host._side.local_bridges.tables.rewrite()
                 assert is_closed(app, LAN, 80, node.lan)
 
             # Occupying the network's only thread keeps the worker from restoring the other tables meanwhile.
