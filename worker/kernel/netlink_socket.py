@@ -48,7 +48,7 @@ def pending(sock: socket.socket, size: int = RESPONSE_BYTES) -> Iterator[bytes |
 
 
 def dump(sock: socket.socket, request: bytes, *, action: str) -> Iterator[bytes]:
-    """Yield the response bodies up to the end of a dump, or an acknowledgement. Raises OSError: "failed to `action`"."""
+    """Yield the response bodies up to the end of a dump, or an acknowledgement. Raises OSError, naming `action`."""
     sock.send(request)
     while True:
         for kind, _, body in netlink.messages(sock.recv(RESPONSE_BYTES)):

@@ -50,6 +50,14 @@ class Machine:
                 pass  # the kernel activates a link asynchronously, and drops packets until then
 
 
+def await_carrier(rtnl: RtnetlinkSocket, link: str) -> None:
+    """The kernel activates a link asynchronously, and drops packets until then."""
+    deadline = time.monotonic() + 30
+    while not rtnl.has_carrier(link):
+        assert time.monotonic() < deadline, f"{link} got no carrier"
+        time.sleep(0.001)
+
+
 def await_local_address(namespace: Path, address: str) -> None:
     """Wait for a new IPv6 address. A connection that starts earlier misses the NAT rules, and so do its retries."""
     deadline = time.monotonic() + 30

@@ -7,13 +7,12 @@ while they are sent. Node N has 10.9.0.N and fd09::N on a switch. `Nodes.send_up
 import asyncio
 import socket
 import struct
-import time
 from collections.abc import Collection, Coroutine, Iterable
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, TypeVar
 
-from lib.network.machine import Machine, await_local_address
+from lib.network.machine import Machine, await_carrier, await_local_address
 
 from pyswarm.proto.model.network_views import (
     Endpoint,
@@ -65,7 +64,7 @@ class Switch(Machine):
 
     def join(self, namespace: Path, link: str, number: int, addresses: dict[str, int], *, mtu: int = 1500) -> None:
         """Give a namespace a link to the switch with these addresses and their prefix lengths, unless it has it."""
-        port, deadline = f"port{number}", time.monotonic() + TIMEOUT_SECONDS
+        port = f"port{number}"
         with (
             self.run(RtnetlinkSocket) as connection,
             namespaces.within(namespace, RtnetlinkSocket) as inside,
@@ -79,7 +78,7 @@ class Switch(Machine):
             )
             connection.execute([rtnetlink.port_up(port, bridge=connection.existing_link("switch").ifindex)])
             for each, name in ((inside, link), (connection, port), (connection, "switch")):
-                assert each.await_carrier(name, deadline=deadline)
+                await_carrier(each, name)
             index = inside.existing_link(link).ifindex
             inside.execute([rtnetlink.new_address(index, *given) for given in addresses.items()], accept=EXISTS)
         for address in addresses:

@@ -2,13 +2,12 @@
 
 import asyncio
 import subprocess
-import time
 from collections.abc import Coroutine, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from lib.network.machine import Machine, await_local_address
+from lib.network.machine import Machine, await_carrier, await_local_address
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, NetworkSettings, NetworkViewUpdate, Peer
 from pyswarm.worker.kernel import namespaces
@@ -70,6 +69,6 @@ def nodes_on_a_switch(folder: Path, count: int) -> Iterator[list[Node]]:
         for number, node in enumerate(made[1:], start=1):
             for owner, link in ((node, "uplink"), (made[0], f"port{number}")):
                 with owner.run(RtnetlinkSocket) as connection:
-                    assert connection.await_carrier(link, deadline=time.monotonic() + 30)
+                    await_carrier(connection, link)
             await_local_address(node.path, f"fd09::{number}")
         yield made

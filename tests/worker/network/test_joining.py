@@ -106,7 +106,7 @@ def test_published_ports_work_from_and_to_isolated_containers(machines: Machines
 def test_attaching_waits_until_the_ipv6_address_is_active(machines: Machines, monkeypatch: pytest.MonkeyPatch):
     """A busy kernel activates an address late. Duplicate address detection makes it late every time."""
     monkeypatch.setattr("pyswarm.worker.kernel.rtnetlink.addresses._NO_DUPLICATE_DETECTION", 0)
-    monkeypatch.setattr("pyswarm.worker.network.host.links._CARRIER_SECONDS", 30)
+    monkeypatch.setattr("pyswarm.worker.network.repair.link_state._READY_SECONDS", 30)
     node = machines.nodes[1]
     inside = node.run_task("new", joining=AttachOptions(has_ipv6=True)).namespace
     try:

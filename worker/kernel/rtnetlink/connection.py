@@ -3,7 +3,6 @@
 import errno
 import os
 import socket
-import time
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
@@ -44,7 +43,6 @@ _EXT_ACK_OFFSET = 4 + netlink.HEADER.size
 _BATCH_SIZE = 128
 """Requests in one datagram. Each may fail, and a socket's default buffer holds about 200 responses."""
 
-_POLL_SECONDS = 0.001
 _FAMILIES = (socket.AF_INET, socket.AF_INET6)
 
 
@@ -96,14 +94,6 @@ class RtnetlinkSocket:
         Since Linux 6.8 a query forces that update. Raises OSError if there is no such link.
         """
         return self.existing_state(name).has_carrier
-
-    def await_carrier(self, name: str, *, deadline: float) -> bool:
-        """Wait until a link passes packets. Return whether it does by `deadline`, a monotonic time."""
-        while not self.has_carrier(name):
-            if time.monotonic() >= deadline:
-                return False
-            time.sleep(_POLL_SECONDS)
-        return True
 
     def is_local_address(self, address: str) -> bool:
         """Whether an address receives packets. The kernel activates IPv6 addresses asynchronously, even without DAD."""

@@ -12,8 +12,9 @@ from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, RtnetlinkSocket
 from pyswarm.worker.network.host import nat64
 from pyswarm.worker.network.host.ipam import SUBNETS, choose_subnet, gateway_of
 from pyswarm.worker.network.host.joining import AttachOptions
-from pyswarm.worker.network.host.links import Links, container_link_state, create_empty_namespace
+from pyswarm.worker.network.host.links import Links, container_link_state, create_empty_namespace, port_state
 from pyswarm.worker.network.host.plan import BRIDGE, host_link
+from pyswarm.worker.network.repair.bridge_state import restore_port
 from pyswarm.worker.network.repair.container_ends import ContainerEnd
 from pyswarm.worker.network.repair.periodic_repair import log_restored
 from pyswarm.worker.network.repair.veth_repair import VethRepair
@@ -42,7 +43,7 @@ class Bridge:
 
     def repair(self) -> None:
         """Restore the bridge with its sysctls, addresses and routes. A new bridge also gets its ports back."""
-        gateways = [(gateway_of(net), net.prefixlen) for net in (self.subnet, *self.subnets - {self.subnet})]
+        gateways = self._gateways()
         if self._links.bridge() is None:
             # A bridge that was renamed would keep the addresses and routes.
             for link in self._links.rtnl.links():
@@ -68,7 +69,7 @@ class Bridge:
     def ensure_ipv6(self) -> None:
         """Raises FailedPrecondition if the kernel has no IPv6."""
         if not self._has_ipv6:
-            self._links.ensure_ipv6()
+            self._links.restore_bridge(self._gateways(), has_ipv6=True)
             self._has_ipv6 = True
 
     def attach(self, task_id: str, address: str, options: AttachOptions) -> None:
@@ -120,6 +121,9 @@ class Bridge:
     def close(self) -> None:
         self.veths.close()
         self._links.close()
+
+    def _gateways(self) -> list[tuple[str, int]]:
+        return [(gateway_of(net), net.prefixlen) for net in (self.subnet, *self.subnets - {self.subnet})]
 
 
 def _choose_subnet(host_routes: Sequence[Route]) -> IPv4Network:
@@ -184,10 +188,10 @@ class Veths(VethRepair[Veth]):
             self._nat64 = None
 
     def _restore_ports(self, existing: Iterable[tuple[Veth, Link]]) -> None:
-        bridge = self._rtnl.existing_state(BRIDGE).ifindex
+        state = port_state(self._rtnl.existing_state(BRIDGE).ifindex)
         translated = []
         for veth, link in existing:
-            log_restored(self._links.restore_port(link, bridge), container=veth.container_id)
+            log_restored(restore_port(self._rtnl, link, state), container=veth.container_id)
             if veth.name in self._translated:
                 translated.append((link.ifindex, veth.address))
         if self._nat64 is not None:

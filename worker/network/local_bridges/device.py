@@ -6,11 +6,11 @@ from pathlib import Path
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.kernel import namespaces, rtnetlink, sysctls
 from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Neighbour, RetiredLinks, RtnetlinkSocket
-from pyswarm.worker.network.host.links import await_carrier, await_ipv6_address, restore_local_routes
 from pyswarm.worker.network.host.plan import LOCAL_BRIDGE_GROUP
 from pyswarm.worker.network.local_bridges import layout
 from pyswarm.worker.network.local_bridges.layout import DNS_HARDWARE_ADDRESS, PORT_GROUP, LocalNetwork
-from pyswarm.worker.network.repair.link_state import restore_link
+from pyswarm.worker.network.repair.bridge_state import restore_bridge
+from pyswarm.worker.network.repair.link_state import await_carrier, await_ipv6_address, restore_link
 
 
 class BridgeDevice:
@@ -26,28 +26,17 @@ class BridgeDevice:
     def converge(self) -> list[str]:
         """Create the bridge and its DNS port, or restore them; return what differed. Raises FailedPrecondition."""
         restored = self._ensure_link()
-        settings, state = self.network.settings, layout.bridge_state(self.network)
-        # route_localnet lets the host reach published ports at 127.0.0.1.
-        restored += sysctls.set_for_link("ipv4", self.name, forwarding=1, route_localnet=1)
-        if settings.subnet6:
-            # The MTU comes first: below 1280 a link has no IPv6 sysctls.
-            restored += restore_link(self._rtnl, self.name, state._replace(addresses=(), routes=()))
-            restored += sysctls.forward_ipv6() + sysctls.set_for_link("ipv6", self.name, accept_ra=0, disable_ipv6=0)
-        elif sysctls.has_ipv6(self.name):
+        if not self.network.settings.subnet6 and sysctls.has_ipv6(self.name):
             # A container must not become the host's IPv6 router.
             restored += sysctls.set_for_link("ipv6", self.name, disable_ipv6=1)
-        # Restore addresses first: the kernel appends their routes, whereas an explicitly restored route would replace
-        # another link's route to the same subnet.
-        restored += restore_link(self._rtnl, self.name, state._replace(routes=()))
-        restored += restore_link(self._rtnl, self.name, state)
-        restored += restore_local_routes(self._rtnl, self.name, [settings.gateway])
+        restored += restore_bridge(self._rtnl, self.name, layout.bridge_state(self.network))
         if namespaces.is_pinned(self._overlay_namespace):  # otherwise the overlay is about to pin it again
             restored += self._ensure_dns_port()
         return restored
 
     def await_traffic(self) -> None:
         """Wait until the bridge passes packets, which needs at least one working port."""
-        await_carrier((self._rtnl, self.name))
+        await_carrier(self._rtnl, self.name)
         if gateway6 := self.network.options.gateway6_of(self.network.settings):
             await_ipv6_address(self._rtnl, gateway6)
 
@@ -135,5 +124,6 @@ class BridgeDevice:
             restored += ns.run(lambda: sysctls.set_for_link("ipv4", network.dns_link, arp_ignore=8))
             restored += restore_link(overlay, network.dns_link, layout.dns_link_state(network))
             if restored:
-                await_carrier((overlay, network.dns_link), (self._rtnl, network.dns_port))
+                await_carrier(overlay, network.dns_link)
+                await_carrier(self._rtnl, network.dns_port)
         return restored

@@ -16,7 +16,7 @@ from pyswarm.worker.network.host.ipam import GATEWAY6
 from pyswarm.worker.network.host.plan import IPV4, IPV6, hardware_address_of
 from pyswarm.worker.network.model.container_links import dns_route_metric
 from pyswarm.worker.network.overlay.layout import BRIDGE_PORT_PREFIX
-from pyswarm.worker.network.repair.link_state import ETHERNET_MTU, LinkState, prefix_route
+from pyswarm.worker.network.repair.link_state import ETHERNET_MTU, LinkState, prefix_route, subnet_state
 from pyswarm.worker.network.standalone.sandbox import BridgeOptions, Sandbox, SandboxAttachment, default_route_of
 
 PORT_GROUP: Final = 0x70737702
@@ -123,10 +123,5 @@ def default_route(gateway: str) -> Route:
 
 
 def _subnet_state(settings: NetworkSettings, address: str, address6: str) -> LinkState:
-    addresses, routes = [], []
-    for ip, subnet in ((address, settings.subnet), (address6, settings.subnet6)):
-        if subnet:
-            network, _, length = subnet.partition("/")
-            addresses.append((ip, int(length)))
-            routes.append(prefix_route(network, int(length), ip))
-    return LinkState(addresses=tuple(addresses), routes=tuple(routes))
+    subnets = ((address, settings.subnet), (address6, settings.subnet6))
+    return subnet_state(*((ip, int(subnet.partition("/")[2])) for ip, subnet in subnets if subnet))

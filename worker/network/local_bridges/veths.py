@@ -5,13 +5,13 @@ from contextlib import closing
 
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.worker.kernel import namespaces, rtnetlink, sysctls
-from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, Request, RetiredLinks, RtnetlinkSocket
-from pyswarm.worker.network.host.links import await_carrier, await_ipv6_address
+from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, RetiredLinks, RtnetlinkSocket
 from pyswarm.worker.network.local_bridges import layout
 from pyswarm.worker.network.local_bridges.device import BridgeDevice
 from pyswarm.worker.network.local_bridges.layout import PORT_GROUP, BridgePort
+from pyswarm.worker.network.repair.bridge_state import PortState, restore_port
 from pyswarm.worker.network.repair.container_ends import ContainerEnd
-from pyswarm.worker.network.repair.link_state import setup_requests
+from pyswarm.worker.network.repair.link_state import await_carrier, await_ipv6_address, setup_requests
 from pyswarm.worker.network.repair.periodic_repair import log_restored
 from pyswarm.worker.network.repair.veth_repair import VethRepair
 from pyswarm.worker.network.standalone.link_options import apply_link_options
@@ -72,14 +72,15 @@ class BridgeVeths(VethRepair[BridgePort]):
                 mtu=port.network.mtu,
             )
             inner_rtnl.execute([pair])
-            self._rtnl.execute(_port_requests(port, bridge))
+            self._rtnl.execute(self._port_state(port).requests(port.name))
             if address6:
                 ns.run(lambda: sysctls.set_for_link("ipv6", name, disable_ipv6=0))
             index = inner_rtnl.existing_state(name).ifindex
             requests = setup_requests(layout.container_state(port), index, add_route=rtnetlink.put_route)
             inner_rtnl.execute([rtnetlink.route_loopback_addresses(index), *requests])
             bridge.forget_neighbours(attachment.address, address6)
-            await_carrier((inner_rtnl, name), (self._rtnl, port.name))
+            await_carrier(inner_rtnl, name)
+            await_carrier(self._rtnl, port.name)
             bridge.await_traffic()
             if address6:
                 await_ipv6_address(inner_rtnl, address6)
@@ -103,36 +104,14 @@ class BridgeVeths(VethRepair[BridgePort]):
 
     def _restore_ports(self, existing: Iterable[tuple[BridgePort, Link]]) -> None:
         for port, link in existing:
-            self._restore_port(port, link)
+            log_restored(restore_port(self._rtnl, link, self._port_state(port)), container=port.container_id)
 
-    def _restore_port(self, port: BridgePort, link: Link) -> None:
+    def _port_state(self, port: BridgePort) -> PortState:
         bridge = self._bridges[port.attachment.network_id]
-        is_port, mtu = link.master == bridge.index, max(link.mtu, bridge.network.mtu)
-        checks = {
-            f"master {bridge.name}": is_port,
-            "up": link.is_up,
-            f"mtu {mtu}": link.mtu == mtu,
-            "hairpin on": link.has_hairpin or not is_port,
-            "isolation": link.is_isolated != bridge.network.options.has_icc or not is_port,
-        }
-        if restored := [f"{link.name} {setting}" for setting, is_correct in checks.items() if not is_correct]:
-            self._rtnl.execute(
-                [rtnetlink.set_link(link.name, mtu=mtu), *_port_requests(port, bridge)], accept=NOT_FOUND
-            )
-            log_restored(restored, container=port.container_id)
+        return PortState(bridge.name, bridge.index, bridge.network.mtu, not bridge.network.options.has_icc, PORT_GROUP)
 
     def _recreate(self, pair: BridgePort) -> None:
         self.create(pair)
 
     def _container_end(self, pair: BridgePort) -> ContainerEnd:
         return ContainerEnd(pair.container_id, pair.namespace, pair.attachment.link, layout.container_state(pair))
-
-
-def _port_requests(port: BridgePort, bridge: BridgeDevice) -> list[Request]:
-    """With br_netfilter, hairpin mode lets a container reach its own published port."""
-    return [
-        rtnetlink.set_link(port.name, group=PORT_GROUP, master=bridge.index),
-        rtnetlink.port_hairpin(port.name),
-        rtnetlink.port_isolated(port.name, is_isolated=not bridge.network.options.has_icc),
-        rtnetlink.set_link(port.name, up=True),
-    ]

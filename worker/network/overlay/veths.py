@@ -6,7 +6,6 @@ from an interrupted attempt. Methods block, and are called by one thread.
 
 import errno
 import json
-import time
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from pathlib import Path
@@ -23,11 +22,9 @@ from pyswarm.worker.network.overlay import veth_ends
 from pyswarm.worker.network.overlay.layout import BRIDGE_PORT_PREFIX, VETH_PREFIX, link_mtu, veth_name
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 from pyswarm.worker.network.repair.container_ends import ContainerEnd, ContainerEnds
+from pyswarm.worker.network.repair.link_state import await_carrier, await_ipv6_address
 
 log = get_logger(__name__)
-
-_CARRIER_SECONDS = 2.0
-_POLL_SECONDS = 0.0002
 
 
 class OverlayVeth(NamedTuple):
@@ -195,10 +192,9 @@ class OverlayVeths:
         rtnl.execute([*requests, rtnetlink.set_link(name, alias=alias)])
         # The outer end was set up last and sends at once; before Linux 6.8 it may take a second to report carrier.
         if not inner.has_carrier:
-            _wait_until(lambda: inner_rtnl.has_carrier(veth.link), veth)
+            await_carrier(inner_rtnl, veth.link)
         if network.subnet6:
-            address6 = routes[-1].destination
-            _wait_until(lambda: inner_rtnl.is_local_address(address6), veth)
+            await_ipv6_address(inner_rtnl, routes[-1].destination)
 
     def _mtu(self, network: NetworkSettings) -> int:
         return link_mtu(network, self._data_path.address, self._data_path.mtu)
@@ -247,15 +243,3 @@ def _veth_of(link: Link) -> OverlayVeth | None:
 def _is_intact(link: Link, veth: OverlayVeth, network: NetworkSettings) -> bool:
     expected = (_alias_of(veth), hardware_address_of(network.gateway), 0)
     return (link.alias, link.hardware_address, link.master) == expected
-
-
-def _wait_until(is_ready: Callable[[], bool], veth: OverlayVeth) -> None:
-    """Wait until packets pass, since a lost one is only retransmitted after a second. A timeout is not an error."""
-    deadline = time.monotonic() + _CARRIER_SECONDS
-    while not is_ready():
-        if time.monotonic() >= deadline:
-            log.warning(
-                "timed out waiting for a link to come up", container=veth.container_id, seconds=_CARRIER_SECONDS
-            )
-            return
-        time.sleep(_POLL_SECONDS)

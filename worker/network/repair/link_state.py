@@ -3,9 +3,12 @@
 Only what is listed is compared: addresses, routes and neighbours that others have added are left alone.
 """
 
+import time
 from collections.abc import Callable, Collection
+from ipaddress import ip_network
 from typing import NamedTuple
 
+from pyswarm.common.log import get_logger
 from pyswarm.worker.kernel import rtnetlink
 from pyswarm.worker.kernel.rtnetlink import (
     EXISTS,
@@ -18,7 +21,12 @@ from pyswarm.worker.kernel.rtnetlink import (
     RtnetlinkSocket,
 )
 
+log = get_logger(__name__)
+
 ETHERNET_MTU = 1500
+
+_READY_SECONDS = 2.0
+_POLL_SECONDS = 0.0002
 
 _IPV6_PREFIX_METRIC = 256
 """The metric of the route that the kernel adds for the subnet of an IPv6 address."""
@@ -56,6 +64,12 @@ def prefix_route(network: str, prefix_length: int, address: str) -> Route:
     return Route(network, prefix_length, source=address, protocol=KERNEL_PROTOCOL)
 
 
+def subnet_state(*addresses: tuple[str, int]) -> LinkState:
+    """Return the state of a link with these addresses, and the routes that the kernel adds for their subnets."""
+    routes = (prefix_route(str(ip_network((ip, length), strict=False)[0]), length, ip) for ip, length in addresses)
+    return LinkState(addresses=addresses, routes=tuple(routes))
+
+
 def setup_requests(state: LinkState, index: int, *, add_route: Callable[[Route], Request]) -> list[Request]:
     """Return the requests that give a new link its addresses, neighbours and routes."""
     return [
@@ -63,6 +77,16 @@ def setup_requests(state: LinkState, index: int, *, add_route: Callable[[Route],
         *(rtnetlink.put_neighbour(neighbour._replace(link=index)) for neighbour in state.neighbours),
         *(add_route(route._replace(link=index)) for route in state.routes if route.protocol != KERNEL_PROTOCOL),
     ]
+
+
+def await_carrier(rtnl: RtnetlinkSocket, *names: str) -> None:
+    """Wait until these links pass packets, because a lost one is only retransmitted after a second."""
+    _wait_until(lambda: all(map(rtnl.has_carrier, names)), f"link {' and '.join(names)}")
+
+
+def await_ipv6_address(rtnl: RtnetlinkSocket, address: str) -> None:
+    """Wait until an IPv6 address receives packets: the kernel activates it asynchronously."""
+    _wait_until(lambda: rtnl.is_local_address(address), f"address {address}")
 
 
 def restore_link(rtnl: RtnetlinkSocket, name: str, state: LinkState) -> list[str]:
@@ -97,6 +121,16 @@ def apply_repairs(rtnl: RtnetlinkSocket, repairs: Repairs) -> list[str]:
 def describe_route(route: Route) -> str:
     table = "" if route.table == MAIN_TABLE else f" table {route.table}"
     return f"route {route.destination}/{route.prefix_length}{table}"
+
+
+def _wait_until(is_ready: Callable[[], bool], subject: str) -> None:
+    """A timeout is only logged, so that it does not fail the container."""
+    deadline = time.monotonic() + _READY_SECONDS
+    while not is_ready():
+        if time.monotonic() >= deadline:
+            log.warning("timed out waiting for a link to come up", subject=subject, seconds=_READY_SECONDS)
+            return
+        time.sleep(_POLL_SECONDS)
 
 
 def _repairs(

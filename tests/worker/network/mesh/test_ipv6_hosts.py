@@ -7,7 +7,7 @@ from ipaddress import IPv6Address
 from pathlib import Path
 
 import pytest
-from lib.network.machine import await_local_address
+from lib.network.machine import await_carrier, await_local_address
 from lib.network.mesh_machines import Machines, Node, ask, ip_batch, reaches, set_sysctl, socket_in
 
 from pyswarm.proto.model.network_views import Share
@@ -58,7 +58,7 @@ def add_link(node: Node, other_namespace: Path) -> None:
         ip_batch(namespace, "link set second up")
     for namespace in (node.path, other_namespace):
         with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
-            assert rtnl.await_carrier("second", deadline=float("inf"))
+            await_carrier(rtnl, "second")
 
 
 def is_forwarding(node: Node) -> bool:
