@@ -1,6 +1,6 @@
 """Loops that wait: retry a failing call, poll for a condition, or repeat work at an interval.
 
-They have no deadline, so callers bound them with `asyncio.timeout` or cancel them. pyswarmd and the DNS server
+The loops have no deadline, so callers bound them with `asyncio.timeout` or cancel them. pyswarmd and the DNS server
 do not use this module: the source of jitter loads OpenSSL, which their memory budget does not allow.
 """
 
@@ -8,6 +8,7 @@ import asyncio
 import inspect
 import itertools
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import NoReturn, TypeVar, overload
 
 from pyswarm.common.backoff import Backoff
@@ -38,6 +39,27 @@ async def retry(
                 report(error)
         seconds = delay.delay_seconds(next(attempts), entropy.uniform(0, 1)) if isinstance(delay, Backoff) else delay
         await asyncio.sleep(seconds)
+
+
+def skip_repeats(report: Callable[[E], object]) -> Callable[[E], None]:
+    """Return a `report` for `retry` that ignores an error which repeats the previous one, to keep the log short."""
+    previous: str | None = None
+
+    def report_if_new(error: E) -> None:
+        nonlocal previous
+        if str(error) != previous:
+            report(error)
+        previous = str(error)
+
+    return report_if_new
+
+
+async def wait_for_event(event: asyncio.Event, *, seconds: float | None) -> bool:
+    """Wait until `event` is set or `seconds` have passed, and return whether it is set."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()
+    return event.is_set()
 
 
 @overload

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from pyswarm.common.backoff import Backoff
-from pyswarm.common.retry import poll, retry, run_periodically
+from pyswarm.common.retry import poll, retry, run_periodically, skip_repeats, wait_for_event
 
 
 @pytest.fixture
@@ -54,3 +54,18 @@ async def test_periodic_work_runs_until_it_raises(delays, at_once, expected):
     with pytest.raises(KeyError):
         await run_periodically(returning(None, KeyError()), interval_seconds=2, at_once=at_once)
     assert delays == expected
+
+
+def test_only_errors_that_differ_from_the_previous_one_are_reported():
+    reported = []
+    report = skip_repeats(lambda error: reported.append(str(error)))
+    for text in ("refused", "refused", "timed out", "refused"):
+        report(OSError(text))
+    assert reported == ["refused", "timed out", "refused"]
+
+
+async def test_waiting_for_an_event_returns_whether_it_was_set_in_time():
+    event = asyncio.Event()
+    assert not await wait_for_event(event, seconds=0)
+    asyncio.get_running_loop().call_soon(event.set)
+    assert await wait_for_event(event, seconds=None)

@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
+from pyswarm.common.retry import retry, skip_repeats
 from pyswarm.common.specs.volume_options import is_cluster_mount
 from pyswarm.common.values.container_name import task_id_of
 from pyswarm.proto.errors import SwarmError, Unavailable
@@ -312,17 +313,14 @@ class Agent:
 
     async def _load_containers(self) -> None:
         """Wait for the runtime and list its containers, before any task is evaluated."""
-        last_error = ""
-        while True:
-            try:
-                for container in await self._context.runtime.containers():
-                    self._observe(container)
-                return
-            except Unavailable as error:
-                if error.message != last_error:
-                    log.warning("waiting for the runtime", reason=error.message)
-                last_error = error.message
-                await asyncio.sleep(WATCH_RETRY_SECONDS)
+        containers = await retry(
+            self._context.runtime.containers,
+            on=Unavailable,
+            delay=WATCH_RETRY_SECONDS,
+            report=skip_repeats(lambda error: log.warning("waiting for the runtime", reason=error.message)),
+        )
+        for container in containers:
+            self._observe(container)
 
     async def _watch_containers(self) -> None:
         while True:

@@ -5,7 +5,6 @@ It is a worker certificate on every node. A manager has a second certificate, wh
 """
 
 import asyncio
-from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.identity import NodeIdentity, expiry_of, identity_of, is_valid_at
 from pyswarm.common.pki.renewal import run_renewal
 from pyswarm.common.pki.trust import check_not_older
+from pyswarm.common.retry import wait_for_event
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rpc.expired import RENEWAL_SECONDS, renew_expired
 from pyswarm.common.rpc.tls import Certificates, read_certificates
@@ -63,9 +63,7 @@ class Credentials:
             self._report_expired("it is being renewed")
         while self._expired_at():
             self._is_renewed.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CLOCK_POLL_SECONDS):
-                    await self._is_renewed.wait()
+            await wait_for_event(self._is_renewed, seconds=CLOCK_POLL_SECONDS)
 
     def _expired_at(self) -> float:
         """Return the certificate's expiry time if it has expired, otherwise 0."""

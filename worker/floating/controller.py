@@ -5,7 +5,6 @@ A node first reports whether it could hold the address. The managers then choose
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import Protocol
 
 import msgspec
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.log import get_logger
+from pyswarm.common.retry import wait_for_event
 from pyswarm.proto.model.conditions import NETWORK_UNAVAILABLE, NodeCondition
 from pyswarm.proto.model.networks import FloatingAssignment, FloatingStatus
 from pyswarm.proto.paths import NodePaths
@@ -71,9 +71,7 @@ class FloatingController:
                 if assigned.status is not None:
                     problem = f"failed to apply the floating address: {error}"
                     assigned.status = replace(assigned.status, problem=problem, remedy="Check the node's disk.")
-            with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_SECONDS):
-                    await assigned.changed.wait()
+            await wait_for_event(assigned.changed, seconds=POLL_SECONDS)
 
     async def _apply(self, assignment: FloatingAssignment | None) -> None:
         file, is_peer = self._paths.floating_address_file, assignment is not None and bool(assignment.peers)

@@ -2,11 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
 from typing import Any
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.retry import wait_for_event
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
 from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
@@ -88,9 +88,7 @@ class ImageDistribution:
                         hold_tasks[key] = group.create_task(hold(to_hold[key]), name=f"keep-{key[0]}")
                     should_serve = bool(self.port) and any(image.may_be_asked_for for image in images)
                     succeeded = await self._set_serving(enabled=should_serve)
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(None if succeeded else RETRY_SECONDS):
-                            await self.assigned.changed.wait()
+                    await wait_for_event(self.assigned.changed, seconds=None if succeeded else RETRY_SECONDS)
         finally:
             await self._set_serving(enabled=False)
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.common.log import get_logger
+from pyswarm.common.retry import retry, skip_repeats
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
@@ -84,16 +85,11 @@ class VolumeJobs:
         return result
 
     async def _report_until_accepted(self, result: pb.VolumeJobResult) -> None:
-        last_error = ""
-        while True:
-            try:
-                await self._report(result)
-                return
-            except SwarmError as error:
-                if error.message != last_error:
-                    log.warning("failed to report a volume job; retrying", job=result.job_id, reason=error.message)
-                last_error = error.message
-            await asyncio.sleep(REPORT_RETRY_SECONDS)
+        @skip_repeats
+        def warn(error: SwarmError) -> None:
+            log.warning("failed to report a volume job; retrying", job=result.job_id, reason=error.message)
+
+        await retry(lambda: self._report(result), on=SwarmError, delay=REPORT_RETRY_SECONDS, report=warn)
 
 
 def is_pool_job(job: pb.VolumeJob) -> bool:

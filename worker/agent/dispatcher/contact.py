@@ -5,9 +5,9 @@ A persistent problem is also sent to pyswarmd for `pyswarm info`, because users 
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.retry import wait_for_event
 from pyswarm.proto.errors import SwarmError
 
 log = get_logger(__name__)
@@ -47,7 +47,7 @@ class Contact:
         """Report lasting problems until cancelled."""
         while True:
             await self._failed.wait()
-            if await self._connects_within(REPORT_DELAY_SECONDS):
+            if await wait_for_event(self.connected, seconds=REPORT_DELAY_SECONDS):
                 self._failed.clear()
                 continue
             last_message, repeat_at, now = "", 0.0, asyncio.get_running_loop().time
@@ -55,13 +55,7 @@ class Contact:
                 if problem.message != last_message or now() >= repeat_at:
                     last_message, repeat_at = problem.message, now() + REPEAT_SECONDS
                     await report(problem)
-                if await self._connects_within(REPORT_DELAY_SECONDS):
+                if await wait_for_event(self.connected, seconds=REPORT_DELAY_SECONDS):
                     break
             self._failed.clear()
             await report(None)
-
-    async def _connects_within(self, seconds: float) -> bool:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self.connected.wait()
-        return self.connected.is_set()

@@ -8,6 +8,7 @@ every few seconds, so a report also waits a little for the tasks that are starti
 import asyncio
 from contextlib import suppress
 
+from pyswarm.common.retry import wait_for_event
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 
@@ -48,9 +49,7 @@ class Reporter:
         """
         await self._has_pending.wait()
         if not self._urgent.is_set():
-            with suppress(TimeoutError):
-                async with asyncio.timeout(GATHER_SECONDS):
-                    await self._urgent.wait()
+            await wait_for_event(self._urgent, seconds=GATHER_SECONDS)
         if start_seconds > GATHER_SECONDS:
             await self._until_started(start_seconds)
         self._has_pending.clear()

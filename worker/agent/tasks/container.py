@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.retry import wait_for_event
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -78,9 +79,7 @@ class TaskContainer:
 
     async def wait_for_end(self, seconds: float) -> None:
         """Wait up to `seconds` for the container to end by itself."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._ended.wait()
+        await wait_for_event(self._ended, seconds=seconds)
 
     async def signal(self, name: str) -> None:
         """Does nothing if the container is not running."""

@@ -6,9 +6,9 @@ incremental changes: it does a full resync against the views until that succeeds
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.retry import wait_for_event
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.worker.network.model.backend_filter import BackendFilter
@@ -115,9 +115,7 @@ class ViewSync:
     async def run(self) -> None:
         """Apply updates until cancelled."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_SECONDS if self._failed else None):
-                    await self._has_updates.wait()
+            await wait_for_event(self._has_updates, seconds=RETRY_SECONDS if self._failed else None)
             self._has_updates.clear()
             async with self._lock:
                 updates = self._overlaps.filter_updates(self._pending, self._latest)

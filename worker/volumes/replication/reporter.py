@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Final, NoReturn
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.retry import wait_for_event
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
@@ -56,9 +56,7 @@ class PoolReporter:
                     log.warning("failed to report the volume pool; retrying", reason=error.message)
                 last_error = error.message
             await asyncio.sleep(GAP_SECONDS_MIN)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay_seconds - GAP_SECONDS_MIN):
-                    await self._is_due.wait()
+            await wait_for_event(self._is_due, seconds=delay_seconds - GAP_SECONDS_MIN)
 
     async def _inspect(self) -> pb.PoolReport:
         now = asyncio.get_running_loop().time

@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Mapping
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final, NoReturn
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.retry import wait_for_event
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
@@ -79,9 +80,7 @@ class SnapshotSource:
         served = self._authorize(caller_id, "", _epochs(request.job))
         event = asyncio.Event() if served.last_round_done.is_set() else self._is_shutting_down
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(served.latest().interval_seconds, request.seconds)):
-                    await event.wait()
+            await wait_for_event(event, seconds=min(served.latest().interval_seconds, request.seconds))
         except asyncio.CancelledError:
             served.has_contact = False
             raise
