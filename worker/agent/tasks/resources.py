@@ -7,10 +7,11 @@ What changes while a container runs, such as its published ports and health chec
 """
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
-from typing import Final, Protocol
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -55,31 +56,31 @@ class Prepared(Struct, frozen=True):
     """Called before a step that can block. If the step is slow, `service ps`, `why` and deploys show the reason."""
 
 
-class TaskResource(Protocol):
+class TaskResource(ABC):
     """One kind of resource that tasks hold on their node. It keeps no per-task state."""
 
-    is_cancellable: bool
+    is_cancellable = False
     """Preparing depends on a remote party, such as a registry, and is cancelled when the task should no longer run."""
 
-    outlives_task: bool
+    outlives_task = False
     """It is retained after the task has ended, until the managers delete the task."""
 
+    def __init__(self, context: TaskContext) -> None:
+        self._context = context
+
+    @abstractmethod
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         """Add this resource to what has been prepared so far. Raises SwarmError or OSError if it is unavailable."""
 
-    async def release(self, task_id: str) -> None:
-        """Release this resource of a task, or whatever part of it exists."""
+    async def release(self, task_id: str) -> None:  # noqa: B027
+        """Release this resource of a task, or whatever part of it exists. Checks and images have none."""
 
 
-class ImageResource:
+class ImageResource(TaskResource):
     """An image outlives its tasks: others may need it, and `pyswarm image prune` removes unused ones."""
 
     is_cancellable = True
     outlives_task = True
-
-    def __init__(self, context: TaskContext) -> None:
-        self._context = context
-        self._images = context.images
 
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         pulled: dict[str, PulledImage] = {}
@@ -106,30 +107,23 @@ class ImageResource:
         return sorted({image for name, image in seeds if is_volume_name(name) and not self._context.has_volume(name)})
 
     async def _pull(self, reference: str, prepared: Prepared, *, is_seed: bool = False) -> PulledImage:
-        prepared.report_wait(self._images.status(reference).reason)
+        prepared.report_wait(self._context.images.status(reference).reason)
         try:
             # A seed is copied only once, so no other image with its tag may stand in for it.
-            return await (self._images.fetch(reference) if is_seed else self._images.for_task(reference))
+            return await (
+                self._context.images.fetch(reference) if is_seed else self._context.images.for_task(reference)
+            )
         except (NotFound, PermissionDenied) as error:
             # Scripts look for Docker's wording in `service ps`.
             message = f"No such image: {reference}: {error.message}"
             raise type(error)(message, remedy=error.remedy, reason=error.reason) from error
 
-    async def release(self, task_id: str) -> None:
-        """An image belongs to no single task."""
 
-
-class NodePolicyCheck:
+class NodePolicyCheck(TaskResource):
     """Enforces the node policy on a task's privileges; no manager can override it."""
 
-    is_cancellable = False
-    outlives_task = False
-
-    def __init__(self, context: TaskContext) -> None:
-        self._node = context.node
-
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
-        node = self._node
+        node = self._context.node
         for member in members_of(task):
             privileges = privileges_of(member.spec)
             if refusal := denial_reason(privileges, node):
@@ -139,18 +133,12 @@ class NodePolicyCheck:
                     )
         return prepared
 
-    async def release(self, task_id: str) -> None:
-        """There is nothing to release."""
 
-
-class LostVolumeCheck:
+class LostVolumeCheck(TaskResource):
     """Blocks a task while a volume with its service's data is missing, so that it does not get an empty one."""
 
     is_cancellable = True
     outlives_task = True
-
-    def __init__(self, context: TaskContext) -> None:
-        self._context = context
 
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         context = self._context
@@ -164,33 +152,18 @@ class LostVolumeCheck:
             await asyncio.sleep(LOST_VOLUME_POLL_SECONDS)
         return prepared
 
-    async def release(self, task_id: str) -> None:
-        """There is nothing to release."""
 
-
-class NetworkResource:
-    is_cancellable = False
-    outlives_task = False
-
-    def __init__(self, context: TaskContext) -> None:
-        self._network = context.network
-
+class NetworkResource(TaskResource):
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         prepared.report_wait("setting up its networks")
-        return replace(prepared, joined=await self._network.join(network_request_of(task)))
+        return replace(prepared, joined=await self._context.network.join(network_request_of(task)))
 
     async def release(self, task_id: str) -> None:
-        await self._network.leave(task_id)
+        await self._context.network.leave(task_id)
 
 
-class FilesResource:
+class FilesResource(TaskResource):
     """Secrets and configs."""
-
-    is_cancellable = False
-    outlives_task = False
-
-    def __init__(self, context: TaskContext) -> None:
-        self._context = context
 
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         assert prepared.joined is not None, "templates may use the task's address"
@@ -209,14 +182,8 @@ class FilesResource:
         self._context.secrets.remove(task_id)
 
 
-class TaskVolumesResource:
+class TaskVolumesResource(TaskResource):
     """Task volumes, and the /dev/shm that the containers of a task share."""
-
-    is_cancellable = False
-    outlives_task = False
-
-    def __init__(self, context: TaskContext) -> None:
-        self._context = context
 
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         if not needs_directory(task.spec):
@@ -230,14 +197,10 @@ class TaskVolumesResource:
         await self._context.task_volumes.remove(task_id)
 
 
-class ContainerResource:
+class ContainerResource(TaskResource):
     """The logs of an exited container stay readable until its task is deleted."""
 
-    is_cancellable = False
     outlives_task = True
-
-    def __init__(self, context: TaskContext) -> None:
-        self._context = context
 
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
         containers = {}

@@ -18,10 +18,8 @@ from pyswarm.worker.agent.tasks.resources import Prepared, TaskResource
 NAMES = ("image", "network", "files", "container")
 
 
-class TracedResource:
+class TracedResource(TaskResource):
     """Records when it is prepared and released; `prepares` may fail, or wait for ever."""
-
-    is_cancellable = False
 
     def __init__(self, name: str, trace: list[str], prepares: Callable[[], object]) -> None:
         self.outlives_task = name in ("image", "container")
