@@ -6,6 +6,7 @@ Local names are answered as they are read (answers.py); other queries are forwar
 import asyncio
 import random
 import socket
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -15,7 +16,6 @@ from pyswarm.common.log import get_logger
 from pyswarm.worker.dns import answers, upstream, wire
 from pyswarm.worker.dns.flood_filter import FloodFilter
 from pyswarm.worker.dns.names_file import Reader
-from pyswarm.worker.dns.quota import Quota
 from pyswarm.worker.dns.upstream import ForwardPolicy, HostResolver, Server
 from pyswarm.worker.dns.zone import Client, normalize_name
 
@@ -211,3 +211,27 @@ def _servers_for(client: Client, host: HostResolver) -> list[Server]:
     if all(network.is_internal for network in client.networks):
         return [server for server in configured if server.namespace]
     return configured or [Server(ip) for ip in host.servers]
+
+
+class Quota:
+    """Keeps one container from starving the others: it gets `per_client` slots, or a few once `total` are in use."""
+
+    GUARANTEED_PER_CLIENT = 4
+
+    def __init__(self, *, per_client: int, total: int) -> None:
+        self._per_client, self._total = per_client, total
+        self._held: Counter[str] = Counter()
+        self.taken = 0
+
+    def acquire(self, source: str) -> bool:
+        if self._held[source] >= (self._per_client if self.taken < self._total else self.GUARANTEED_PER_CLIENT):
+            return False
+        self._held[source] += 1
+        self.taken += 1
+        return True
+
+    def release(self, source: str) -> None:
+        self.taken -= 1
+        self._held[source] -= 1
+        if not self._held[source]:
+            del self._held[source]

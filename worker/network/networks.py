@@ -45,7 +45,7 @@ from pyswarm.worker.network.node.view_sync import ViewSync
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.port import LOOPBACK, JoinedNetwork
-from pyswarm.worker.network.repair.health import network_conditions
+from pyswarm.worker.network.repair.periodic_repair import network_conditions
 
 
 class Networks:

@@ -2,8 +2,7 @@
 
 The node opens no port: it dials the manager that the leader names. docs/reference/relay.md has the design.
 
-    dialer.py       takes invitations and holds the connections to managers; imports builds.py on first use
-    stream.py       the two calls of one stream, and its end marker
+    dialer.py       holds the connections to managers, and serves the streams; imports builds.py on first use
     outbox.py       combines waiting output into larger messages
     operations.py   maps a request to the runtime's calls
     builds.py       builds and loads images for the cluster, and confines the client's request

@@ -5,6 +5,7 @@ session either, and so survive a change of leader.
 """
 
 import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -14,10 +15,13 @@ import grpc.aio
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.relay import STREAM_ID_KEY, end_message
 from pyswarm.common.rpc.tls import Certificates, Source, certificates_of, channel_credentials
-from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
+from pyswarm.proto.errors import Internal, NotFound, SwarmError, Unavailable, Unreachable
+from pyswarm.proto.v1 import relay_pb2 as pb
+from pyswarm.proto.v1 import relay_pb2_grpc
 from pyswarm.worker.agent.relay.operations import Operations
-from pyswarm.worker.agent.relay.stream import serve_stream
+from pyswarm.worker.agent.relay.outbox import Outbox
 
 if TYPE_CHECKING:
     from pyswarm.worker.agent.relay.builds import FetchImage, ImageOperations
@@ -31,6 +35,8 @@ IDLE_SECONDS: Final = 30.0
 
 _Key = tuple[str, Certificates]
 """A manager's address and our certificates: after a renewal, new streams get a new connection."""
+
+Perform = Callable[[pb.RelayRequest, AsyncIterator[pb.RelayInput], Outbox], Awaitable[None]]
 
 
 @dataclass
@@ -115,7 +121,7 @@ class RelayDialer:
         )
         connection.open_streams += 1
         try:
-            await serve_stream(connection.channel, stream_id, operations.perform)
+            await _serve_stream(connection.channel, stream_id, operations.perform)
         except Unreachable:
             # gRPC fails all calls at once while it waits to reconnect, even if the manager is back.
             self._forget(key, connection)
@@ -136,3 +142,43 @@ class RelayDialer:
     def _forget(self, key: _Key, connection: _Connection) -> None:
         if self._connections.get(key) is connection:
             del self._connections[key]
+
+
+async def _serve_stream(channel: grpc.aio.Channel, stream_id: str, perform: Perform) -> None:
+    """Receive the request and input in one call, and send the output and result in another.
+
+    Return when the manager ends the stream, which cancels `perform`. Raises SwarmError if the stream breaks.
+    """
+    stub, metadata = relay_pb2_grpc.RelayAgentStub(channel), ((STREAM_ID_KEY, stream_id),)
+    outbox, failure = Outbox(), None
+    input_call = stub.ReceiveInput(pb.ReceiveRelayInputRequest(), metadata=metadata)
+    try:
+        async with asyncio.TaskGroup() as group:
+            operation = group.create_task(_perform(perform, aiter(input_call), outbox), name="relayed-operation")
+            try:
+                await stub.SendOutput(outbox.messages(), metadata=metadata)
+            except SwarmError as error:
+                # Raised after the task group, which would wrap it.
+                failure = error
+            operation.cancel()
+    finally:
+        input_call.cancel()
+        outbox.close()
+    if failure is not None:
+        raise failure
+
+
+async def _perform(perform: Perform, inputs: AsyncIterator[pb.RelayInput], outbox: Outbox) -> None:
+    failure: SwarmError | None = None
+    try:
+        first = await anext(inputs, None)
+        if first is None:
+            raise Unavailable("the manager sent no request", remedy="Try again.")
+        await perform(first.request, inputs, outbox)
+    except SwarmError as error:
+        failure = error
+    except Exception as error:
+        # One stream's bug must not stop the agent.
+        log.exception("a relayed operation failed")
+        failure = Internal(f"{type(error).__name__} in a relayed operation: {error}")
+    outbox.close(last=end_message(failure))

@@ -19,8 +19,7 @@ from pyswarm.worker.kernel.scripts import removal
 from pyswarm.worker.network.datapath import guard_rules
 from pyswarm.worker.network.datapath.guard_rules import TABLE, Address, Ports
 from pyswarm.worker.network.model.views import Changes, Views
-from pyswarm.worker.network.repair.health import RepairFailures
-from pyswarm.worker.network.repair.periodic_repair import log_restored, repair_periodically
+from pyswarm.worker.network.repair.periodic_repair import RepairFailures, log_restored, repair_periodically
 
 RESYNC_SECONDS = 2.0
 """How often to check whether other programs have changed the host's rules."""

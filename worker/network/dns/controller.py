@@ -25,8 +25,7 @@ from pyswarm.worker.kernel.nft import run_once
 from pyswarm.worker.kernel.scripts import Table
 from pyswarm.worker.network.dns import entries, rules
 from pyswarm.worker.network.model.views import Changes, Views
-from pyswarm.worker.network.repair.health import RepairFailures
-from pyswarm.worker.network.repair.periodic_repair import log_restored, repair_periodically
+from pyswarm.worker.network.repair.periodic_repair import RepairFailures, log_restored, repair_periodically
 
 T = TypeVar("T")
 

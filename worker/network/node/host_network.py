@@ -32,8 +32,7 @@ from pyswarm.worker.network.model.container_links import Ports
 from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.node.addresses import Addresses
 from pyswarm.worker.network.node.host_side import AttachedTask, HostSettings, HostSide
-from pyswarm.worker.network.repair.health import RepairFailures
-from pyswarm.worker.network.repair.periodic_repair import repair_periodically
+from pyswarm.worker.network.repair.periodic_repair import RepairFailures, repair_periodically
 from pyswarm.worker.network.standalone.access_rules import ContainerAccess
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 

@@ -28,8 +28,7 @@ from pyswarm.worker.network.overlay.remote_path import EncryptionDevice
 from pyswarm.worker.network.overlay.router import Router
 from pyswarm.worker.network.overlay.rules import BALANCED_OTHER, BALANCED_TCP
 from pyswarm.worker.network.overlay.veths import OverlayVeth
-from pyswarm.worker.network.repair.health import RepairFailures
-from pyswarm.worker.network.repair.periodic_repair import repair_periodically
+from pyswarm.worker.network.repair.periodic_repair import RepairFailures, repair_periodically
 
 T = TypeVar("T")
 

@@ -6,8 +6,7 @@ import pytest
 
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.model.conditions import NETWORK_UNAVAILABLE, NodeCondition
-from pyswarm.worker.network.repair.health import RepairFailures, network_conditions
-from pyswarm.worker.network.repair.periodic_repair import repair_periodically
+from pyswarm.worker.network.repair.periodic_repair import RepairFailures, network_conditions, repair_periodically
 
 
 async def test_only_cancellation_ends_the_periodic_repair() -> None:
