@@ -63,7 +63,11 @@ class ImageDistribution:
         """Get a cluster image onto this node for a build. Raises SwarmError."""
 
         async def refuse_pull() -> None:
-            raise NotFound(f"{assignment.reference} is a cluster image, so no registry is asked for it")
+            raise NotFound(
+                f"failed to fetch the base image {assignment.reference}: no node that holds it could send it, "
+                "and a build does not pull a cluster image from a registry",
+                remedy="Check the nodes that `pyswarm image ls --cluster` lists for it, or build or load it again.",
+            )
 
         await self._fetcher.fetch(
             assignment.reference, lambda: assignment, refuse_pull, PullStatus(assignment.reference)
