@@ -145,7 +145,7 @@ DAMAGE = [
     ("host", f"ip link del {OWN_VETH}", f"veth {OWN_VETH}"),
     ("host", f"ip link set {OWN_VETH} down; ip link set {OWN_VETH} name other", f"veth {OWN_VETH}"),
     ("host", f"ip link set {OWN_VETH} nomaster", f"{OWN_VETH} master {OWN_BRIDGE}"),
-    ("host", f"ip link set {OWN_VETH} type bridge_slave isolated on", f"{OWN_VETH} isolation"),
+    ("host", f"ip link set {OWN_VETH} type bridge_slave isolated on", f"{OWN_VETH} isolated off"),
     ("host", f"ip link del {OWN_BRIDGE}", f"bridge {OWN_BRIDGE}"),
     ("host", f"ip link set {OWN_BRIDGE} down; ip link set {OWN_BRIDGE} name other", f"bridge {OWN_BRIDGE}"),
     ("host", f"ip link set {OWN_BRIDGE} group default", f"bridge {OWN_BRIDGE}"),
