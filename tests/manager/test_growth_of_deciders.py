@@ -15,7 +15,15 @@ from lib.shapes import ALL, Shape
 from pyswarm import manager
 from pyswarm.manager.core.dispatcher.liveness import Liveness
 
-DECIDING = ("access", "allocator", "dispatcher", "explain", "orchestrator", "scheduler", "tasks")
+DECIDING = (
+    "api.access",
+    "api.explain",
+    "core.allocator",
+    "core.dispatcher",
+    "core.orchestrator",
+    "core.scheduler",
+    "core.tasks",
+)
 """Where deciders are: pure, each reads a `Snapshot`. (`Liveness` has a table of its own.)"""
 
 FEW = 12

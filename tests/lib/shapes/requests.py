@@ -14,9 +14,12 @@ from pyswarm.engine.docker_json.docker_form import as_sent_of, docker_spec
 from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, permitted
 from pyswarm.manager.api.access.images import owner_of
+from pyswarm.manager.api.access.managed_objects import check_callers_changes
+from pyswarm.manager.api.access.relay import check_permitted
 from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.scope import check_new_stack, check_scope
 from pyswarm.manager.api.access.view import view_of
+from pyswarm.manager.api.explain.explanation import Explanation, explained_tasks
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import keep_only_manager, remove_node, sync_manager_addresses
@@ -35,6 +38,7 @@ from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_l
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.volume_records import REMOVED_MAX
 from pyswarm.manager.core.ownership.volume_owners import record_owners
+from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, reboot_request
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
@@ -54,6 +58,7 @@ from pyswarm.proto.model.objects import (
 from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec, Mount, SecretReference, SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import MountType, NodeState, PublishMode, Role, TaskState, UpdateState
 from pyswarm.proto.model.users import User, UserRole, UserSpec
+from pyswarm.proto.v1 import relay_pb2
 
 
 def services(count: int, *, stack: str = "", **of_service: Any) -> list[Service]:
@@ -84,20 +89,20 @@ def with_new_ids(decide: Any, *arguments: Any, **more: Any) -> Work:
 @shape(create_service, "beside many that publish ports")
 def _(size: int) -> Work:
     snapshot = snapshot_of(a_service(f"s{n:06}", ports=(a_port(n + 1),)) for n in range(size))
-    return with_new_ids(create_service, snapshot, a_service_spec("new", ports=(a_port(60_000),)))
+    return with_new_ids(create_service, snapshot, a_service_spec("new", ports=(a_port(60_000),)), hooks=FEATURES)
 
 
 @shape(create_service, "with hundreds of ports beside as many services")
 def _(size: int) -> Work:
     snapshot = snapshot_of(a_service(f"s{n:06}", ports=(a_port(n + 1),)) for n in range(size))
     ports = tuple(a_port(20_000 + n, n + 1) for n in range(size))
-    return with_new_ids(create_service, snapshot, a_service_spec("new", ports=ports))
+    return with_new_ids(create_service, snapshot, a_service_spec("new", ports=ports), hooks=FEATURES)
 
 
 @shape(create_service, "with hundreds of ports that are to be chosen")
 def _(size: int) -> Work:
     ports = tuple(a_port(0, n + 1, mode=PublishMode.INGRESS) for n in range(min(size, 2_700)))
-    return with_new_ids(create_service, snapshot_of([]), a_service_spec("new", ports=ports))
+    return with_new_ids(create_service, snapshot_of([]), a_service_spec("new", ports=ports), hooks=FEATURES)
 
 
 @shape(create_service, "with hundreds of secrets and mounts")
@@ -106,7 +111,7 @@ def _(size: int) -> Work:
     container = using(*(secret.id for secret in kept))
     mounts = tuple(Mount(MountType.VOLUME, f"v{n}", f"/data/{n}") for n in range(size))
     spec = a_service_spec("new", container=replace(container, mounts=mounts))
-    return with_new_ids(create_service, snapshot_of(kept), spec)
+    return with_new_ids(create_service, snapshot_of(kept), spec, hooks=FEATURES)
 
 
 @shape(create_service, "with hundreds of files that are replaced in place")
@@ -117,7 +122,7 @@ def _(size: int) -> Work:
         replace(r, file=replace(r.file, name=f"/run/{n}/key", in_place=True)) for n, r in enumerate(references)
     )
     return with_new_ids(
-        create_service, snapshot_of(kept), a_service_spec("new", container=ContainerSpec(secrets=files))
+        create_service, snapshot_of(kept), a_service_spec("new", container=ContainerSpec(secrets=files)), hooks=FEATURES
     )
 
 
@@ -197,7 +202,7 @@ def _(size: int) -> Work:
 
 @shape(apply_stack, "new, with many services")
 def _(size: int) -> Work:
-    return with_new_ids(apply_stack, snapshot_of([]), "shop", specs(size), prune=True)
+    return with_new_ids(apply_stack, snapshot_of([]), "shop", specs(size), prune=True, hooks=FEATURES)
 
 
 @shape(apply_stack, "new, each service with a port")
@@ -206,27 +211,29 @@ def _(size: int) -> Work:
         replace(spec, endpoint_spec=a_service_spec(ports=(a_port(n + 1),)).endpoint_spec)
         for n, spec in enumerate(specs(size))
     ]
-    return with_new_ids(apply_stack, snapshot_of([]), "shop", stack_specs, prune=True)
+    return with_new_ids(apply_stack, snapshot_of([]), "shop", stack_specs, prune=True, hooks=FEATURES)
 
 
 @shape(apply_stack, "again, each service with another image")
 def _(size: int) -> Work:
     many = services(size, stack="shop")
     snapshot = snapshot_of(many, map(a_revision, many), [Stack("shop", services=specs(size))])
-    return with_new_ids(apply_stack, snapshot, "shop", specs(size, image="registry.lab:5000/web:2"), prune=True)
+    return with_new_ids(
+        apply_stack, snapshot, "shop", specs(size, image="registry.lab:5000/web:2"), prune=True, hooks=FEATURES
+    )
 
 
 @shape(apply_stack, "with many secrets and configs")
 def _(size: int) -> Work:
     payloads = [SecretSpec(f"k{n}") if n % 2 else ConfigSpec(f"k{n}") for n in range(size)]
-    return with_new_ids(apply_stack, snapshot_of([]), "shop", specs(1), payloads=payloads, prune=True)
+    return with_new_ids(apply_stack, snapshot_of([]), "shop", specs(1), payloads=payloads, prune=True, hooks=FEATURES)
 
 
 @shape(rollback_stack, "with many services")
 def _(size: int) -> Work:
     many = services(size, stack="shop")
     stack = Stack("shop", services=specs(size), previous=specs(size // 2, image="web:0"), deploys=2)
-    return with_new_ids(rollback_stack, snapshot_of(many, map(a_revision, many), [stack]), "shop")
+    return with_new_ids(rollback_stack, snapshot_of(many, map(a_revision, many), [stack]), "shop", hooks=FEATURES)
 
 
 @shape(remove_stack, "with many services, secrets and configs")
@@ -255,7 +262,9 @@ def _(size: int) -> Work:
     stored = secrets(size)
     payloads = [replace(secret.spec, data=b"new") for secret in stored]
     policy = ContentPolicy(rotated_secrets=frozenset(spec.name for spec in payloads))
-    return with_new_ids(apply_stack, snapshot_of(stored), "shop", (), payloads=payloads, policy=policy, prune=False)
+    return with_new_ids(
+        apply_stack, snapshot_of(stored), "shop", (), payloads=payloads, policy=policy, prune=False, hooks=FEATURES
+    )
 
 
 @shape(remove_payload, "beside many services")
@@ -279,14 +288,18 @@ def a_family(size: int) -> list[Secret]:
 def _(size: int) -> Work:
     (secret,) = secrets(1)
     many = services(size, container=using(secret.id))
-    return with_new_ids(rotate_payload, snapshot_of([secret], many, map(a_revision, many)), secret, b"new")
+    return with_new_ids(
+        rotate_payload, snapshot_of([secret], many, map(a_revision, many)), secret, b"new", hooks=FEATURES
+    )
 
 
 @shape(rotate_payload, "with many versions")
 def _(size: int) -> Work:
     family = a_family(size)
     many = [a_service(f"s{n:06}", container=using(secret.id)) for n, secret in enumerate(family)]
-    return with_new_ids(rotate_payload, snapshot_of(family, many, map(a_revision, many)), family[0], b"new")
+    return with_new_ids(
+        rotate_payload, snapshot_of(family, many, map(a_revision, many)), family[0], b"new", hooks=FEATURES
+    )
 
 
 @shape(prune_payloads, "many versions")
@@ -381,7 +394,7 @@ def _(size: int) -> Work:
     count = size // 10  # each service takes thousands of steps
     snapshot = snapshot_of(a_service(f"s{n}", spec=shop_spec(count + n)) for n in range(count))
     requested = [shop_spec(n) for n in range(count)]
-    plan, _ = with_new_ids(apply_stack, snapshot, "shop", requested, prune=False)()
+    plan, _ = with_new_ids(apply_stack, snapshot, "shop", requested, prune=False, hooks=FEATURES)()
     return lambda: (check_request(SCOPED_RIGHTS, snapshot, requested), authorize(SCOPED_RIGHTS, snapshot, plan.changes))
 
 
@@ -440,3 +453,30 @@ def _(size: int) -> Work:
     users = [User(f"u{n}", spec=UserSpec(f"u{n}", UserRole.VIEWER, (f"stack{n}",))) for n in range(size)]
     snapshot = snapshot_of(users, (Stack(f"stack{n}") for n in range(size)))
     return lambda: (check_scope(snapshot, SCOPED), check_new_stack(snapshot, "shop"))
+
+
+@shape(check_callers_changes, "a deploy of many services")
+def _(size: int) -> Work:
+    return partial(check_callers_changes, snapshot_of([]), [Create(service) for service in services(size)])
+
+
+@shape(check_permitted, "an exec in a service with many secrets")
+def _(size: int) -> Work:
+    kept = secrets(size, labels=IN_SHOP)
+    service = a_service("shop_web", labels=IN_SHOP, container=using(*(secret.id for secret in kept)))
+    (task,), request = replicas(service, 1), relay_pb2.RelayRequest()
+    request.exec.args.append("sh")
+    return partial(check_permitted, SCOPED_RIGHTS, snapshot_of(kept, [service]), task, request)
+
+
+@shape(explained_tasks, "a service with many replicas")
+def _(size: int) -> Work:
+    service = a_service("web")
+    snapshot = snapshot_of([service, a_revision(service)], replicas(service, size))
+    return partial(explained_tasks, snapshot, Explanation("service", service.id, "web", ""))
+
+
+@shape(reboot_request, "of each node")
+def _(size: int) -> Work:
+    snapshot = snapshot_of(many := nodes(size))
+    return lambda: [(reboot_request(snapshot, node.id), is_held_for_reboot(snapshot, node)) for node in many]
