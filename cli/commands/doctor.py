@@ -14,7 +14,6 @@ from pyswarm.cli.doctor.backup_findings import btrfs_findings, copy_findings, ol
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import Finding
 from pyswarm.cli.doctor.machine_findings import apparmor_findings, machine_findings
-from pyswarm.cli.doctor.probe_node import gather_facts
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -61,6 +60,8 @@ def doctor(
         raise InvalidArgument(
             "a manager's port must be below 65535: it also uses the next port", remedy="Check the port."
         )
+    from pyswarm.cli.doctor.probe_node import gather_facts  # it cannot be imported on macOS or Windows
+
     facts = run(
         gather_facts(settings, remotes, data_path_port=data_path_port, manager_port=manager_port, raft_port=raft_port)
     )
