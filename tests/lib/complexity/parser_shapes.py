@@ -24,7 +24,7 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.loader import comments, documents
 from pyswarm.cli.compose.project import command_lines, composition
 from pyswarm.cli.dashboard.pages.urls import parse_url
-from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, users, values
+from pyswarm.cli.flags import env_file, labels, networks, publish, shell_words, since, users, values
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
 from pyswarm.common import audit_record, printable, problems, procfs
 from pyswarm.common.backup import backup_file
@@ -221,7 +221,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     ).labels({}),
     "common/docker_api/json_object.py:parse_json": parse_json,
     "common/docker_api/times.py:parse_timestamp": partial(parse_timestamp, what="since"),
-    "common/docker_api/times.py:parse_time_or_age": partial(parse_time_or_age, now=0.0),
+    "common/docker_api/time_bounds.py:parse_time_or_age": partial(parse_time_or_age, now=0.0),
     "engine/docker_json/top.py:top_json": lambda text: top_json(TopContainerResponse(), text, 0),
     "engine/http/target.py:read_target": lambda text: read_target(f"/{text}?{text}", (1, 44)),
     "cli/commands/shared.py:parse_filters": lambda text: parse_filters(text.split("\n"), ("name",)),
@@ -234,7 +234,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "cli/flags/cluster_volumes.py:parse_cluster_options": lambda text: parse_cluster_options(text.split("\n"), {}),
     "cli/reboot_window.py:parse_window": lambda text: reboot_window.parse_window(text, time_zone="UTC"),
     "cli/flags/since.py:parse_since": lambda text: since.parse_since(text, now=0.0),
-    "cli/flags/values.py:parse_labels": lambda text: values.parse_labels(text.split("\n")),
+    "cli/flags/labels.py:parse_labels": lambda text: labels.parse_labels(text.split("\n")),
     "cli/flags/values.py:parse_env": lambda text: values.parse_env(text.split("\n"), {}),
     "cli/flags/values.py:parse_publish": values.parse_publish,
     "cli/flags/values.py:is_route": values.is_route,
