@@ -240,6 +240,7 @@ async def test_a_local_volumes_backup_skips_only_files_that_cannot_have_changed(
             backed_up.on_freeze = lambda: len(backed_up.storage.freezes) == 2 and mapping.write(b"L")
             assert await back_up() == b"OLd"
         mapping.write(b"D")
+        await eventually(lambda: time.time() > (backed_up.data / "rows").stat().st_ctime + TIMESTAMP_LAG_SECONDS)
         assert await back_up() == b"OLD"
     # `volume.json` and `photo` do not change.
     assert runs[:2] == ["backup skips 0", "backup skips 2"]
