@@ -5,6 +5,7 @@ before it acts on a state, but does not judge tasks by itself.
 """
 
 from collections.abc import Container, Sequence
+from itertools import pairwise
 from typing import Final
 
 from msgspec import Struct
@@ -99,10 +100,13 @@ def stable_at(task: Task) -> float:
 def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
     """Return the exits that led to `task`, which is one of a slot's `tasks`, including its own if it has ended."""
     exits: list[Task] = []
-    for earlier in reversed(tasks[: tasks.index(task) + 1]):
+    history = tasks[: tasks.index(task) + 1]
+    for earlier, successor in reversed(list(pairwise([*history, task]))):
         if earlier.is_live or earlier.status.node_condition:
             continue  # a task that failed because of its node says nothing about the service
         is_same_run = (earlier.spec_version, earlier.job_iteration) == (task.spec_version, task.job_iteration)
+        if is_same_run and _was_displaced_early(earlier, successor):
+            continue
         if not (is_same_run and _was_unplanned_exit(service, earlier)):
             break
         exits.append(earlier)
@@ -178,6 +182,14 @@ def _was_unplanned_exit(service: Service, task: Task) -> bool:
     if task.state is TaskState.COMPLETE:
         return _restarts_after_success(service) and not is_periodic(service)
     return task.state.is_failure
+
+
+def _was_displaced_early(task: Task, successor: Task) -> bool:
+    """Whether a drain or a lost node replaced the task before it could show that a crash loop is over."""
+    has_exited = task.state is TaskState.COMPLETE or task.state.is_failure
+    # A lost node does not report when its task ended.
+    was_stable = bool(task.status.running_at) and successor.created_at >= stable_at(task)
+    return task is not successor and not has_exited and not was_stable
 
 
 def _restarts_after_success(service: Service) -> bool:

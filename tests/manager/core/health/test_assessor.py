@@ -1,5 +1,7 @@
 """The assessment of services whose tasks the real orchestrator has created."""
 
+from collections.abc import Callable
+
 import pytest
 from lib.builders import a_node, a_service_spec
 from lib.world import World
@@ -80,6 +82,28 @@ def test_a_crash_loop_lasts_until_a_task_has_run_for_a_minute(history_limit: int
     world.crash_after.clear()
     world.run_for(125)
     assert health(world).state == "serving"
+
+
+@pytest.mark.parametrize("leave", [World.drain, World.kill])
+@pytest.mark.parametrize("order", [UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST])
+@pytest.mark.parametrize(("seconds", "is_looping"), [(0, True), (25, True), (600, False)])
+def test_a_replica_that_changes_nodes_keeps_its_crash_loop_unless_it_had_recovered(
+    leave: Callable[[World, str], None], order: UpdateOrder, seconds: int, is_looping: bool
+) -> None:
+    world = running(update=UpdateConfig(order=order))
+    world.fail(world.running("web")[0])
+    world.run_for(10)
+    world.fail(world.running("web")[0])
+    world.run_for(1 + seconds)
+    node_id = next(task.node_id for task in world.tasks("web") if task.is_live)
+    leave(world, node_id)
+    verdicts = set()
+    world.after_round.append(lambda _: verdicts.add(health(world).state == "crash loop"))
+    world.run_for(20)
+    assert verdicts == {is_looping}
+    world.run_for(120)
+    assert verdict(world) == ("serving", "ready", 1, 0)
+    assert world.running("web")[0].node_id != node_id
 
 
 def test_crashes_that_are_minutes_apart_make_a_service_unstable() -> None:
