@@ -102,9 +102,11 @@ def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
     exits: list[Task] = []
     history = tasks[: tasks.index(task) + 1]
     for earlier, successor in reversed(list(pairwise([*history, task]))):
-        if earlier.is_live or earlier.status.node_condition:
+        if earlier.status.node_condition:
             continue  # a task that failed because of its node says nothing about the service
         is_same_run = (earlier.spec_version, earlier.job_iteration) == (task.spec_version, task.job_iteration)
+        if earlier is task and task.is_live:
+            continue
         if is_same_run and _was_displaced_early(earlier, successor):
             continue
         if not (is_same_run and _was_unplanned_exit(service, earlier)):
@@ -185,7 +187,7 @@ def _was_unplanned_exit(service: Service, task: Task) -> bool:
 
 
 def _was_displaced_early(task: Task, successor: Task) -> bool:
-    """Whether a drain or a lost node replaced the task before it could show that a crash loop is over."""
+    """Whether a move or a lost node replaced the task before it could show that a crash loop is over."""
     has_exited = task.state is TaskState.COMPLETE or task.state.is_failure
     # A lost node does not report when its task ended.
     was_stable = bool(task.status.running_at) and successor.created_at >= stable_at(task)

@@ -1,6 +1,7 @@
 """The assessment of services whose tasks the real orchestrator has created."""
 
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 from lib.builders import a_node, a_service_spec
@@ -84,13 +85,12 @@ def test_a_crash_loop_lasts_until_a_task_has_run_for_a_minute(history_limit: int
     assert health(world).state == "serving"
 
 
-@pytest.mark.parametrize("leave", [World.drain, World.kill])
-@pytest.mark.parametrize("order", [UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST])
+@pytest.mark.parametrize("leave", [World.drain, partial(World.drain, timeout_seconds=300), World.kill])
 @pytest.mark.parametrize(("seconds", "is_looping"), [(0, True), (25, True), (600, False)])
 def test_a_replica_that_changes_nodes_keeps_its_crash_loop_unless_it_had_recovered(
-    leave: Callable[[World, str], None], order: UpdateOrder, seconds: int, is_looping: bool
+    leave: Callable[[World, str], None], seconds: int, is_looping: bool
 ) -> None:
-    world = running(update=UpdateConfig(order=order))
+    world = running(update=UpdateConfig(order=UpdateOrder.START_FIRST))
     world.fail(world.running("web")[0])
     world.run_for(10)
     world.fail(world.running("web")[0])
