@@ -75,7 +75,7 @@ def up(name: str, managers: int | None, workers: int | None, bare: bool) -> None
     # A package runs this program from its libexec directory, through a launcher on the PATH.
     command = "pyswarm lab" if "/libexec/" in sys.argv[0] else f"{os.path.relpath(sys.argv[0])} lab"
     click.echo(f"\nlab {name} is up ({time.monotonic() - started:.0f} s). Next steps:")
-    click.echo(demo.next_steps(cluster, command))
+    click.echo(demo.next_steps(cluster, command, has_example=not bare))
     click.echo(f"\nOpen the dashboard:\n  {command} dashboard{demo.name_option(cluster)}")
 
 

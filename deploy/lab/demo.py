@@ -86,16 +86,20 @@ def name_option(lab: Lab) -> str:
     return "" if lab.plan.name == "lab" else f" --name {lab.plan.name}"
 
 
-def next_steps(lab: Lab, command: str) -> str:
+def next_steps(lab: Lab, command: str, *, has_example: bool) -> str:
     """Return suggested next commands for a new user."""
     name = name_option(lab)
-    rows = [
-        (f"{command} exec{name} m1 bash", "enter a host; `pyswarm` works there as on any machine"),
+    last_host = list(lab.hosts)[-1]
+    example_rows = [
         (f"{command} exec{name} m1 pyswarm service scale {STACK}_web=10", "scale"),
         (f"{command} exec{name} m1 pyswarm service logs -f {STACK}_web", "read what the replicas print"),
-        (f"{command} kill{name} w1", "power off a host and watch its tasks move"),
+    ]
+    rows = [
+        (f"{command} exec{name} m1 bash", "enter a host; `pyswarm` works there as on any machine"),
+        *(example_rows if has_example else []),
+        (f"{command} kill{name} {last_host}", "power off a host and watch its tasks move"),
         (f"{command} up{name}", "bring it back"),
-        (f"{command} partition{name} m3", "cut a host off the network; `heal` undoes it"),
+        (f"{command} partition{name} {last_host}", "cut a host off the network; `heal` undoes it"),
         (f"{command} down{name}", "stop the lab and delete its data"),
     ]
     width = max(len(row[0]) for row in rows)

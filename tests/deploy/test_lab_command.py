@@ -1,6 +1,7 @@
 """Argument parsing of `pyswarm lab`. The labs themselves are exercised by every end-to-end test."""
 
 import os
+import re
 from pathlib import Path
 
 import click
@@ -8,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from pyswarm.deploy.lab.cli import execute, lab
+from pyswarm.deploy.lab.demo import next_steps
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.errors import FailedPrecondition
 
@@ -51,3 +53,11 @@ def test_a_host_that_is_off_is_named_as_the_cause(
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     result = CliRunner().invoke(lab, [command, "m1"])
     assert (result.exit_code, result.output) == (1, "Error: host m1 is down; `pyswarm lab up` starts it again\n")
+
+
+def test_the_next_steps_name_only_hosts_and_services_that_the_lab_has(tmp_path: Path) -> None:
+    bare_lab = Lab.create("small", managers=1, workers=1, labs=tmp_path)
+    steps = next_steps(bare_lab, "pyswarm lab", has_example=False)
+    assert set(re.findall(r"\b[mw]\d\b", steps)) == {"m1", "w1"}
+    assert "web_web" not in steps
+    assert "web_web" in next_steps(bare_lab, "pyswarm lab", has_example=True)
