@@ -38,7 +38,7 @@ _TRY_ANOTHER_SOURCE = "Nothing was stored. Try another node or the registry."
 _NO_RECIPE = "an earlier version unpacked it without keeping the data needed to recreate its original archive"
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False)
 class Exchange:
     content: ContentStore
     layers: LayerStore
