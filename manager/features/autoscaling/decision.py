@@ -1,7 +1,7 @@
 """Decide an autoscaled service's replica count from its tasks' usage (pure).
 
-autoscale_metrics.py says how many replicas each metric needs. This module takes the largest number and applies the
-rules that keep the count steady: the step limit, the scale-down window, and the reasons to wait. leader/autoscaler.py
+metrics.py says how many replicas each metric needs. This module takes the largest number and applies the
+rules that keep the count steady: the step limit, the scale-down window, and the reasons to wait. loop.py
 calls it every `PERIOD_SECONDS` and keeps its state.
 """
 

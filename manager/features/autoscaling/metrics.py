@@ -1,7 +1,7 @@
 """How many replicas a service's CPU usage, memory usage and CPU pressure each need (pure).
 
 CPU and memory need ceil(total usage / target per replica). The total does not depend on how many tasks share the load,
-so extra or missing tasks during an update do not distort it. autoscale.py turns the needs into a count.
+so extra or missing tasks during an update do not distort it. decision.py turns the needs into a count.
 """
 
 import math
