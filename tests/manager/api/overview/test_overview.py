@@ -76,6 +76,8 @@ async def test_restarts_in_a_row_are_counted_until_the_task_has_run_for_a_while(
     for attempt, state in history.items():
         err = "exit 1" if state.is_failure else ""
         ended = a_task(f"t{attempt}", node="n2", state=state, desired=TaskState.SHUTDOWN, since=NOW, err=err)
+        if state is TaskState.SHUTDOWN:  # one that is moved away soon after its start does not end a row of exits
+            ended = replace(ended, status=replace(ended.status, running_at=NOW - 3600))
         await api.add(replace(ended, attempt=attempt))
     api.clock.advance(301)
     assert (await api.state()).service_tasks["web"].restarts == expected
