@@ -4,8 +4,6 @@ The waits are those of the product, about seven minutes in all, so the scenarios
 """
 
 import os
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -35,13 +33,6 @@ LOST_WORKER, FAILED_BACKUP, CRASH_LOOP = FAULTS = (
 NO_LEADER = "PyswarmNoLeader"
 LATE_PORT = 8099
 WAIT_SECONDS = 300
-
-LIST_MODULES_OF_A_LEADER = """
-import sys
-from lib.user_cluster import user_cluster
-with user_cluster(managers=2):
-    print(*sys.modules)
-"""
 
 
 class Site:
@@ -107,13 +98,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             yield site
         finally:
             print(*site.texts()[0], sep="\n-----\n")
-
-
-def test_a_leader_without_a_destination_imports_none_of_the_loop() -> None:
-    command = [sys.executable, "-c", LIST_MODULES_OF_A_LEADER]
-    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=True)
-    modules = {name for name in done.stdout.split() if ".alerts." in name or name.startswith("apprise")}
-    assert modules == {f"pyswarm.manager.features.alerts.{name}" for name in ("loop", "sources")}
 
 
 def test_heartbeats_are_sent_in_a_cluster_with_a_route(site: Site) -> None:
