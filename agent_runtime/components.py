@@ -42,6 +42,7 @@ from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.kernel.seccomp.filters import SeccompFilters
 from pyswarm.agent_runtime.pool.mounts import PoolMounts
 from pyswarm.agent_runtime.protection.node_protection import NodeProtection
+from pyswarm.agent_runtime.volume.kept.store import KeptFiles
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
 from pyswarm.agent_runtime.volume.mounter import KernelMounter
 from pyswarm.agent_runtime.volume.plugins import Plugins
@@ -74,6 +75,7 @@ class RuntimeComponents:
     cgroups: Cgroups
     state: StateDirectory
     volumes: Volumes
+    kept_files: KeptFiles
     mounted: MountedVolumes
     pool_mounts: PoolMounts
     apparmor: AppArmorProfiles
@@ -124,6 +126,7 @@ async def assemble(
     inventory = Inventory(SYSTEM_CLOCK)
     volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _volume_event_emitter(inventory.events), RequiredVolumes(paths))
     volumes.prepare()
+    kept_files = KeptFiles(paths.runtime / "kept-files", SYSTEM_CLOCK.now)
     spawner = SpawnerClient(
         paths.run / "runtime",
         paths.logs / "spawner.log",
@@ -200,7 +203,7 @@ async def assemble(
     if stored or spawner.pid is not None or cgroups.names():  # a previous daemon has left something to adopt or remove
         adoption.adopt(discover(stored, owned=spawner.owned, machine=machine_identity()))
     mounted.adopt({record.id: record.config.mounts for record in inventory.running()})
-    eraser.add_nowait([*state.leftovers(), *volumes.leftovers()])
+    eraser.add_nowait([*state.leftovers(), *volumes.leftovers(), *kept_files.leftovers()])
     pool_mounts.delete_unfinished_pool()
     images.protect_layers(inventory.layers)
     return RuntimeComponents(
@@ -211,6 +214,7 @@ async def assemble(
         cgroups=cgroups,
         state=state,
         volumes=volumes,
+        kept_files=kept_files,
         mounted=mounted,
         pool_mounts=pool_mounts,
         apparmor=apparmor,

@@ -36,10 +36,11 @@ def copy_directory(rootfs: int, path: str, tree: int, *, keep_root_attributes: b
 
 def _copy_content(source: int, target: int) -> None:
     for name in os.listdir(source):
-        _copy(source, target, name)
+        copy_entry(source, target, name)
 
 
-def _copy(source: int, target: int, name: str) -> None:
+def copy_entry(source: int, target: int, name: str) -> None:
+    """Copy a file, a symlink or a whole tree from one directory into another. Raises OSError."""
     status = os.stat(name, dir_fd=source, follow_symlinks=False)
     if stat.S_ISLNK(status.st_mode):
         os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=target)

@@ -2,6 +2,8 @@
 
 DATA = "_data"
 """The subdirectory of a volume that containers see."""
+MERGE_STATE = "merge-state"
+"""The file beside `DATA` that records which of a project's files were merged into it. It travels with the data."""
 
 CONTAINER_VOLUMES = "volumes"
 """The subdirectory of a container's directory that holds its private volumes."""

@@ -1,0 +1,90 @@
+"""Describe a set of kept files, and decide which sets a node deletes (pure)."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from enum import Enum
+from typing import Final
+
+from msgspec import Struct
+
+RETENTION_SECONDS: Final = 30 * 86400.0
+SPARE_SETS_MAX: Final = 200
+_DISK_SHARE: Final = 0.1
+_BLOCK_BYTES: Final = 4096
+
+
+class KeptReason(Enum):
+    CONFLICT = "conflict"
+    """The program's version of a file that a deploy replaced."""
+    DISCARDED = "discarded"
+    """What a program wrote into the private copy of a task that has ended."""
+    DELETED = "deleted"
+    """A file that a deploy deleted and that git does not have. It raises no alert."""
+
+
+class KeptOrigin(Struct, frozen=True, kw_only=True):
+    """`service` is the service's full name, and `target` the mount's path in the container."""
+
+    stack: str
+    service: str
+    task_id: str
+    target: str
+    volume: str = ""
+    reason: KeptReason
+
+
+class KeptSet(Struct, frozen=True, kw_only=True):
+    """`paths` are the first few of `count` files. `run_seconds` is how long the task of a private copy ran."""
+
+    id: str
+    origin: KeptOrigin
+    kept_at: float
+    paths: tuple[str, ...]
+    count: int
+    size_bytes: int
+    run_seconds: float = 0.0
+
+    @property
+    def expires_at(self) -> float:
+        return self.kept_at + RETENTION_SECONDS
+
+    @property
+    def disk_bytes(self) -> int:
+        """An estimate in which empty files are not free."""
+        return self.size_bytes + (self.count + 2) * _BLOCK_BYTES
+
+    @property
+    def mount(self) -> tuple[str, str, str]:
+        return self.origin.stack, self.origin.service, self.origin.target
+
+
+def sets_to_evict(sets: Sequence[KeptSet], *, disk_bytes: int, free_bytes: int) -> list[KeptSet]:
+    """Return the sets to delete early, so that a crash loop cannot fill the disk.
+
+    Only private copies are evicted, since only they are made without a deploy. Each mount keeps its newest set and that
+    of its longest run. The other, spare sets share a tenth of the disk, and at most half of the space that would be
+    free without them. The mount that uses the most loses its shortest run first, so a crash loop displaces neither what
+    was written before it began nor the files of other services.
+    """
+    by_mount: defaultdict[tuple[str, str, str], list[KeptSet]] = defaultdict(list)
+    for kept in sorted(sets, key=lambda kept: kept.kept_at):
+        if kept.origin.reason is KeptReason.DISCARDED:
+            by_mount[kept.mount].append(kept)
+    spares = [_spare_sets(group) for group in by_mount.values()]
+    used_bytes = sum(map(_disk_bytes, spares))
+    budget_bytes = min(disk_bytes * _DISK_SHARE, (free_bytes + used_bytes) / 2)
+    evicted = []
+    while used_bytes > budget_bytes or sum(map(len, spares)) > SPARE_SETS_MAX:
+        evicted.append(max(spares, key=_disk_bytes if used_bytes > budget_bytes else len).pop())
+        used_bytes -= evicted[-1].disk_bytes
+    return evicted
+
+
+def _spare_sets(oldest_first: Sequence[KeptSet]) -> list[KeptSet]:
+    """Return the sets of one mount that may be evicted, with the shortest run last."""
+    longest_first = sorted(oldest_first, key=lambda kept: -kept.run_seconds)
+    return [kept for kept in longest_first[1:] if kept is not oldest_first[-1]]
+
+
+def _disk_bytes(sets: Sequence[KeptSet]) -> int:
+    return sum(kept.disk_bytes for kept in sets)

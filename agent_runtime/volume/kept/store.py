@@ -1,0 +1,159 @@
+"""Store sets of kept files on the containers' file system. Blocking and thread-safe.
+
+   <runtime>/kept-files/<id>/set.json   a `KeptSet`
+                             files/     by their paths in the mount or volume
+                        .<random>/      a set that is being built or erased; the next daemon erases it
+
+A set is only a part of a folder. It is therefore no volume copy (`copies/store.py`), and no restore can name it.
+"""
+
+import errno
+import os
+import posixpath
+import stat
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_entry
+from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directory_descriptor
+from pyswarm.agent_runtime.kernel.syscalls import openat2, syncfs
+from pyswarm.agent_runtime.kernel.trees import remove_partial, tree_bytes
+from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason, KeptSet
+from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
+from pyswarm.common.log import get_logger
+from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
+from pyswarm.common.stored_paths import list_matching, path_exists
+
+log = get_logger(__name__)
+
+_RECORD: Final = "set.json"
+_FILES: Final = "files"
+_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+
+
+class KeptFiles:
+    def __init__(self, root: Path, now: Callable[[], float]) -> None:
+        self.root = root
+        self._now = now
+        self._lock = threading.RLock()
+
+    def save(self, origin: KeptOrigin, root: int, paths: Sequence[str]) -> str:
+        """Copy files, links and whole directories from beneath the directory `root`, and return the new set's id.
+
+        No symbolic link is followed. The set is complete and durable on return. Raises OSError, and keeps nothing then.
+        """
+        with self._staging() as directory, directory_descriptor(directory / _FILES) as files:
+            for path in _outermost(paths):
+                parent, name = posixpath.split(path)
+                with _mirrored_directory(root, files, parent) as (source, target):
+                    copy_entry(source, target, name)
+            syncfs(files)
+            return self._publish(directory, self._describe(directory, origin))
+
+    def discard_of(self, task_id: str, target: str) -> None:
+        """Delete what was kept of a task's private copy, because a volume has those files now. Raises OSError."""
+        wanted = (KeptReason.DISCARDED, task_id, posixpath.normpath(target))
+        for kept in self.all():
+            if (kept.origin.reason, kept.origin.task_id, kept.origin.target) == wanted:
+                self.remove(kept.id)
+
+    def all(self) -> list[KeptSet]:
+        """Return every set, oldest first. Raises OSError."""
+        sets = []
+        with self._lock:
+            for directory in list_matching(self.root, "[!.]*"):
+                try:
+                    sets.append(msgspec.json.decode((directory / _RECORD).read_bytes(), type=KeptSet))
+                except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError) as error:
+                    log.warning("ignoring kept files without a valid record", path=directory, error=error)
+        return sorted(sets, key=lambda kept: kept.kept_at)
+
+    def files_of(self, kept_id: str) -> Path:
+        return self.root / kept_id / _FILES
+
+    def remove(self, kept_id: str) -> None:
+        """Delete a set that `all` has returned, if it still exists. This works on a full disk. Raises OSError."""
+        temporary = self._temporary_path()
+        with self._lock:
+            if path_exists(self.root / kept_id):
+                (self.root / kept_id).rename(temporary)
+        remove_partial(temporary)
+
+    def leftovers(self) -> list[str]:
+        """Return the temporary directories that a previous daemon left, to be erased."""
+        return [str(path) for path in list_matching(self.root, ".*")]
+
+    def _temporary_path(self) -> Path:
+        return self.root / f".{os.urandom(6).hex()}"
+
+    @contextmanager
+    def _staging(self) -> Iterator[Path]:
+        if not path_exists(self.root):
+            self.root.mkdir(mode=0o700, exist_ok=True)  # for root alone: a container may have left setuid programs
+            sync_directory(self.root.parent)
+        directory = self._temporary_path()
+        try:
+            (directory / _FILES).mkdir(parents=True)
+            yield directory
+        except RecursionError as error:
+            raise OSError(errno.ELOOP, "directories are nested too deeply") from error
+        finally:
+            remove_partial(directory)
+
+    def _describe(self, directory: Path, origin: KeptOrigin) -> KeptSet:
+        paths = sorted(_file_paths(directory / _FILES))
+        return KeptSet(
+            id=directory.name.lstrip("."),
+            origin=origin,
+            kept_at=self._now(),
+            paths=tuple(os.fsencode(path).decode(errors="replace") for path in paths[:WRITTEN_PATHS_MAX]),
+            count=len(paths),
+            size_bytes=tree_bytes(str(directory / _FILES)),
+        )
+
+    def _publish(self, directory: Path, kept: KeptSet) -> str:
+        atomic_write(directory / _RECORD, msgspec.json.encode(kept), sync=Sync.FULL)
+        directory.rename(self.root / kept.id)
+        sync_directory(self.root)
+        return kept.id
+
+
+def _outermost(paths: Sequence[str]) -> list[str]:
+    """Return the paths that are not inside another of them. Raises OSError for one that is not beneath its root."""
+    unique = set(map(posixpath.normpath, paths))
+    for path in unique:
+        if path.split("/")[0] in ("", ".", ".."):
+            raise OSError(errno.EINVAL, "not a path beneath the directory", path)
+    return sorted(path for path in unique if unique.isdisjoint(map(str, Path(path).parents)))
+
+
+@contextmanager
+def _mirrored_directory(source_root: int, target_root: int, path: str) -> Iterator[tuple[int, int]]:
+    """Open a directory beneath both roots. Beneath the second, it is created with the attributes of the first."""
+    if not path:
+        yield source_root, target_root
+        return
+    parent, name = posixpath.split(path)
+    with (
+        _mirrored_directory(source_root, target_root, parent) as (source_parent, target_parent),
+        closing_descriptor(openat2(source_parent, name, _DIRECTORY, resolve=n.RESOLVE_NO_SYMLINKS)) as source,
+    ):
+        if is_new := not os.access(name, os.F_OK, dir_fd=target_parent, follow_symlinks=False):
+            os.mkdir(name, 0o700, dir_fd=target_parent)
+        with closing_descriptor(openat2(target_parent, name, _DIRECTORY, resolve=n.RESOLVE_NO_SYMLINKS)) as target:
+            if is_new:
+                copy_attributes(source, target)
+            yield source, target
+
+
+def _file_paths(root: Path) -> Iterator[str]:
+    """Yield the relative paths of everything but directories."""
+    for parent, directories, names, descriptor in os.fwalk(root):
+        links = [name for name in directories if stat.S_ISLNK(os.lstat(name, dir_fd=descriptor).st_mode)]
+        yield from (os.path.relpath(f"{parent}/{name}", root) for name in (*names, *links))
