@@ -16,6 +16,8 @@ EXAMPLES: Mapping[str, str] = {
     "leave": "pyswarm leave",
     "up": "pyswarm up --name review-12",
     "down": "pyswarm down --name review-12 --volumes --rmi local",
+    "compose up": "pyswarm compose up -d web",
+    "compose down": "pyswarm compose down --volumes",
     "alerts": "pyswarm alerts",
     "metrics": "pyswarm metrics --listen 127.0.0.1:9324",
     "node demote": "pyswarm node demote m3",

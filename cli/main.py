@@ -34,6 +34,7 @@ _ALL: Mapping[str, Lazy] = {
     **_CLUSTER,
     "up": Lazy(".projects.up:up", "Build and deploy the Compose project in this folder"),
     "down": Lazy(".projects.down:down", "Remove the services and networks of a Compose project"),
+    "compose": Lazy(".compose.compose:compose", "Manage a Compose project, with the commands of Docker Compose"),
     "run": Lazy(".containers.run:run_container", "Run a container on this node, with or without a cluster"),
     "node": Lazy(".node:node", "Manage the cluster's nodes"),
     "service": Lazy(".services.service:service", "Manage services"),
@@ -113,7 +114,6 @@ _SHORTCUTS: Mapping[str, Lazy] = {
 
 _ALTERNATIVES: Mapping[str, str] = {
     "buildx": "`pyswarm build` has the options of `docker buildx build`.",
-    "compose": "`pyswarm up` and `pyswarm down` deploy and remove a Compose project.",
 }
 """Hints for Docker commands that pyswarm does not have."""
 

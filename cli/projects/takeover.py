@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.cli.compose.project.model import Project
 from pyswarm.common.rules.mount_claims import writes_data
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition
@@ -45,6 +46,16 @@ def with_machine_constraint(specs: Sequence[ServiceSpec], deployed: Sequence[Ser
 
     for_new_services = next(iter(constraints.values()), None)
     return list(map(constrained, specs))
+
+
+def check_own(project: Project, deployed: Sequence[ServiceSpec]) -> None:
+    """A folder's name alone must not select a stack that happens to have the same name."""
+    if deployed and all(spec.labels.get(PROJECT_LABEL) != project.default_name for spec in deployed):
+        raise FailedPrecondition(
+            f"stack {project.name} was not deployed from this project by `pyswarm up`",
+            remedy=f"Nothing was changed. Look at it with `pyswarm stack services {project.name}`. "
+            f"If it is the right one, add `--name {project.name}`.",
+        )
 
 
 def check_takeover(

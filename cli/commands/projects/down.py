@@ -21,7 +21,7 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.external_volumes import cluster_volumes, declared_names, deletable_volumes, unlisted_volumes
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, load_project_name
 from pyswarm.cli.projects.mounts.file_images import is_seed_image
-from pyswarm.cli.projects.takeover import PROJECT_LABEL
+from pyswarm.cli.projects.takeover import check_own
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.printable import escape_line
@@ -104,7 +104,7 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
         remaining = [row for row in rows if row.spec.name in inactive]
         removed = [row for row in rows if row.spec.name not in inactive]
         if project is not None and not removal.is_named:
-            _check_own(project, removed)
+            check_own(project, [row.spec for row in removed])
         specs = [row.spec for row in removed]
         volumes = deletable_volumes(
             await list_stack_volumes(client, stack), project, removed=specs, remaining=[row.spec for row in remaining]
@@ -142,16 +142,6 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
                 click.echo(f"  {_describe(volume)}")
             click.echo("To delete it, run this command again with --volumes.")
     return []
-
-
-def _check_own(project: Project, rows: Sequence[ServiceRow]) -> None:
-    """A folder's name alone must not remove a stack that happens to have the same name."""
-    if rows and all(row.spec.labels.get(PROJECT_LABEL) != project.default_name for row in rows):
-        raise FailedPrecondition(
-            f"stack {project.name} was not deployed from this project by `pyswarm up`",
-            remedy=f"Nothing was changed. Look at it with `pyswarm stack services {project.name}`. "
-            f"If it is the right one, add `--name {project.name}`.",
-        )
 
 
 def _echo_plan(removal: _Removal, removed: Sequence[ServiceRow], volumes: Sequence[StackVolume]) -> None:

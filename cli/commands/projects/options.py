@@ -3,7 +3,7 @@
 import functools
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -11,6 +11,8 @@ from pyswarm.cli.command_classes import all_of
 from pyswarm.cli.projects.loading import ProjectOptions
 from pyswarm.common.printable import escape_message
 from pyswarm.proto.errors import FailedPrecondition
+
+GROUP_OPTIONS_KEY: Final = "pyswarm.project_options"
 
 _PROJECT_OPTIONS = all_of(
     click.option(
@@ -57,10 +59,18 @@ def project_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(command)
     def with_project(*args: Any, **options: Any) -> Any:
-        values = {name: options.pop(name) for name in ("files", "name", "directory", "env_files", "profiles")}
+        before = group_options()
+        values = {name: options.pop(name) or getattr(before, name) for name in ("name", "directory")}
+        values |= {name: getattr(before, name) + options.pop(name) for name in ("files", "env_files", "profiles")}
         return command(*args, project_options=ProjectOptions(**values), **options)
 
     return _PROJECT_OPTIONS(with_project)
+
+
+def group_options() -> ProjectOptions:
+    """Return the options before the verb, as in `pyswarm compose -f FILE ps`."""
+    options: ProjectOptions = click.get_current_context().meta.get(GROUP_OPTIONS_KEY, ProjectOptions())
+    return options
 
 
 def confirm(risk: str, question: str, *, remedy: str) -> bool:

@@ -449,7 +449,7 @@ def test_help_does_not_import_command_dependencies() -> None:
 
 
 def test_a_missing_docker_command_suggests_an_alternative(pyswarm: Any) -> None:
-    assert "`pyswarm up`" in pyswarm.fails("compose", "up")
+    assert "`pyswarm build`" in pyswarm.fails("buildx", "build")
 
 
 @pytest.mark.parametrize("words", [("restart", "web"), ("rename", "web", "site"), ("port", "web")])
