@@ -9,6 +9,7 @@ from pathlib import Path
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory
 from pyswarm.agent_runtime.pool.pool import Pool
+from pyswarm.agent_runtime.volume import MERGE_STATE
 from pyswarm.agent_runtime.volume.copies import tar
 from pyswarm.agent_runtime.volume.exclusion import ContainerExclusion
 from pyswarm.agent_runtime.volume.plugins import is_plugin_installed
@@ -75,6 +76,13 @@ def _local_data(local: Volumes, volume: pb.JobVolume) -> Path | None:
         raise FailedPrecondition(
             f"the local volume {name} that was to be converted is not on this node",
             remedy="Find it with `pyswarm volume ls --nodes`, or give the cluster volume another name to start empty.",
+        )
+    if path_exists(state := local.root / name / MERGE_STATE):
+        raise FailedPrecondition(
+            f"the local volume {name} holds a project's folder, and `pyswarm up` cannot update the files of a cluster "
+            "volume",
+            remedy="Leave it local, and mount a cluster volume with another name on the subdirectory that has the "
+            f"data. To convert it although later edits will not arrive, delete {state} on that node.",
         )
     mark = local.root / name / CONVERTED
     if not volume.pool.is_conversion and path_exists(mark) and mark.read_text() != volume.pool.volume_id:

@@ -46,7 +46,7 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
         return await self.replication.report() if self._parts.pool_mounts.has_pool() else pb.PoolReport()
 
     def ExportVolume(self, request: pb.ExportVolumeRequest, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
-        return self._jobs.export(request.name, operation_id=request.operation_id)
+        return self._jobs.export(request)
 
     async def ImportVolume(self, request_iterator: AsyncIterator[pb.VolumeChunk], _context: Any) -> pb.JobVolumeResult:
         return await self._jobs.receive(aiter(request_iterator))

@@ -5,6 +5,7 @@
                     sealed        the operation that is moving the volume to another node, if any
                     converted     the id of the cluster volume into which its files were copied
                     seeded        exists if its first files came from a seed image
+                    merge-state   which of a project's files were merged into it, if any
 
 As in Docker, an empty volume is populated with what its next container's image has at the mount target, so that
 non-root programs find the owner and mode that they need. Names with a leading dot are temporary: volumes being created

@@ -77,7 +77,8 @@ class VolumeReceiver:
             self._address(), channel_credentials(self._certificates), job.peer_node_id
         ) as channel:
             source: pb_grpc.VolumePeerAsyncStub = pb_grpc.VolumePeerStub(channel)
-            call = source.ReadVolume(pb.ExportVolumeRequest(operation_id=job.operation_id, name=volume.name))
+            request = pb.ExportVolumeRequest(operation_id=job.operation_id, name=volume.name, accepts_merge_state=True)
+            call = source.ReadVolume(request)
             try:
                 return await self._import(volume, aiter(call))
             finally:

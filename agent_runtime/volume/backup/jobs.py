@@ -33,7 +33,7 @@ from pyswarm.common.restic.commands import BackupPass
 from pyswarm.common.restic.output import BackupMessage, ResticSnapshot, protected_ids
 from pyswarm.common.restic.repository import Repository
 from pyswarm.common.values.keep_policy import parse_keep
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 log = get_logger(__name__)
@@ -45,6 +45,7 @@ _PROCESSES_MAX: Final = 2
 """The maximum number of restic processes per job. Each takes 0.5 s to derive its key, and holds an index in memory."""
 
 _FLUSH_SECONDS: Final = 1.0
+_LIVE_PASSES_MAX: Final = 3
 
 _DRAFTS_MAX: Final = 10
 """Each warm-up leaves a draft. They are removed with the next expired backup, by VERIFY, or once there are more."""
@@ -74,21 +75,30 @@ class _Source:
             self.parent_id = backups[-1].short_id if backups else ""
         else:
             await run_to_completion(self.changes.flush, takes_long=True)
-        draft = await self.restic.create_and_save_draft(
-            self.directory, layout.SAVED_NAMES, BackupPass.WARM_UP, self.parent_id
-        )
+        names = await asyncio.to_thread(layout.saved_names, self.directory)
+        draft = await self.restic.create_and_save_draft(self.directory, names, BackupPass.WARM_UP, self.parent_id)
         self.parent_id = draft.snapshot_id
 
     async def save_while_frozen(self) -> BackupMessage:
         await self._mark_changed_files()
         parent_id = self.parent_id if self.is_tracked else ""
-        draft = await self.restic.save_draft(self.directory, layout.SAVED_NAMES, BackupPass.FROZEN, parent_id)
+        names = await asyncio.to_thread(layout.saved_names, self.directory)
+        draft = await self.restic.save_draft(self.directory, names, BackupPass.FROZEN, parent_id)
         await self._mark_changed_files()  # for the next backup, as they may still have dirty mapped pages
         return draft
 
     async def save_in_one_pass(self) -> BackupMessage:
+        """A pass during which a deploy merged files is repeated: it could pair old files with the new merge state."""
         backup_pass = BackupPass.SINGLE if self.pool_directory is None else BackupPass.INCREMENTAL
-        return await self.restic.create_and_save_draft(self.directory, layout.SAVED_NAMES, backup_pass)
+        for _ in range(_LIVE_PASSES_MAX):
+            version = await asyncio.to_thread(layout.merge_state_version, self.directory)
+            names = await asyncio.to_thread(layout.saved_names, self.directory)
+            draft = await self.restic.create_and_save_draft(self.directory, names, backup_pass)
+            if version == await asyncio.to_thread(layout.merge_state_version, self.directory):
+                return draft
+        raise FailedPrecondition(
+            f"deploys kept changing the files of volume {self.name} during its backup", remedy="Run the backup again."
+        )
 
     async def _mark_changed_files(self) -> None:
         if self.changes is not None:
@@ -219,6 +229,7 @@ class VolumeBackups:
             await run_to_completion(partial(layout.move_restored_data, staging.scratch, staging.data, backup.short_id))
             if not is_in_pool:
                 await run_to_completion(partial(layout.restore_labels, staging.scratch, staging.data.parent))
+                await run_to_completion(partial(layout.restore_merge_state, staging.scratch, staging.data.parent))
         return _volume_result(job, volume.name, backups, None, backup.short_id, backup.size_bytes)
 
     def _restic(self, job: pb.VolumeJob, volume: pb.JobVolume) -> Restic:

@@ -1,5 +1,6 @@
 """The files of a volume's backup: `/_data` and `/volume.json`, for both drivers and any data root. Blocking.
 
+A `local` volume that holds a project's folder also has `/merge-state`, which earlier releases and pools leave out.
 With this layout, the owner and mode of the volume's root directory are restored too, and a backup from before a
 conversion can be restored into a pool.
 """
@@ -11,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.agent_runtime.volume import DATA
+from pyswarm.agent_runtime.volume import DATA, MERGE_STATE
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, write_volume
 from pyswarm.common.stored_paths import is_directory, is_regular_file
@@ -19,7 +20,18 @@ from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 
 _RECORD: Final = "volume.json"
-SAVED_NAMES: Final = (DATA, _RECORD)
+
+
+def saved_names(directory: Path) -> tuple[str, ...]:
+    return (DATA, _RECORD) if merge_state_version(directory) is None else (DATA, _RECORD, MERGE_STATE)
+
+
+def merge_state_version(directory: Path) -> tuple[int, int] | None:
+    """Return a value that every merge changes; None for a volume without a merge state. Raises SwarmError."""
+    with disk_errors(f"read volume {directory.name}", directory), suppress(FileNotFoundError):
+        status = (directory / MERGE_STATE).stat()
+        return status.st_ino, status.st_ctime_ns
+    return None
 
 
 def local_directory(volumes: Volumes, name: str) -> Path:
@@ -74,6 +86,13 @@ def move_restored_data(restored: Path, destination: Path, backup_id: str) -> Non
             remedy="Restore another backup; `pyswarm volume history NAME` lists them.",
         )
     data.rename(destination)
+
+
+def restore_merge_state(restored: Path, directory: Path) -> None:
+    state = restored / MERGE_STATE
+    if not state.is_symlink() and is_regular_file(state):
+        state.chmod(0o600)
+        state.rename(directory / MERGE_STATE)
 
 
 def restore_labels(restored: Path, directory: Path) -> None:

@@ -55,8 +55,9 @@ class CopyJobs:
                 )
         return pb.VolumeJobResult(volumes=results)
 
-    async def export(self, name: str, *, operation_id: str) -> AsyncGenerator[pb.VolumeChunk, None]:
+    async def export(self, request: pb.ExportVolumeRequest) -> AsyncGenerator[pb.VolumeChunk, None]:
         """Yield a volume that is sealed for this operation. The seal is checked again before the digest is sent."""
+        name, operation_id = request.name, request.operation_id
         check_volume_name(name)
         check_id(operation_id, "operation")
         await self._check_sealed(name, operation_id)
@@ -64,6 +65,12 @@ class CopyJobs:
             async for chunk in chunks:
                 if chunk.HasField("digest"):
                     await self._check_sealed(name, operation_id)
+                elif chunk.HasField("merge_state") and not request.accepts_merge_state:
+                    raise FailedPrecondition(
+                        f"volume {name} holds a project's folder, and the destination node is too old to receive the "
+                        "record of its deployed files",
+                        remedy="Upgrade pyswarm on the destination node, or move the volume to another one.",
+                    )
                 yield chunk
 
     async def receive(self, chunks: AsyncIterator[pb.VolumeChunk]) -> pb.JobVolumeResult:

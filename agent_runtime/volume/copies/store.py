@@ -2,6 +2,7 @@
 
    <copies>/<id>/volume.json   as in a volume
                  _data/
+                 merge-state   as in a volume, if any
                  backup        the id of the backup that it was restored from, if any
             .<random>/         a copy that is being built or erased; the next daemon erases it
 

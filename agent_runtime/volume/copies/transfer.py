@@ -1,6 +1,7 @@
 """Send a volume's files as a stream of `VolumeChunk`s, and store such a stream as a copy.
 
 Each side computes the digest from its own disk, so whatever tar or the destination's file system loses is detected.
+The digest also covers the merge state, so a runtime that does not know that file rejects the stream.
 """
 
 import asyncio
@@ -8,10 +9,13 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
+from hashlib import sha256
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
-from pyswarm.agent_runtime.volume import DATA
+from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.agent_runtime.volume import DATA, MERGE_STATE
 from pyswarm.agent_runtime.volume.copies import tar
 from pyswarm.agent_runtime.volume.copies.digest import allocated_bytes, tree_digest
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies, disk_errors
@@ -22,9 +26,11 @@ from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 T = TypeVar("T")
 
+_CHUNK_BYTES: Final = 1 << 20
+
 
 async def send_directory(directory: Path, name: str, *, copy_id: str = "") -> AsyncGenerator[pb.VolumeChunk, None]:
-    """Yield the header, the archive and the digest of a volume's or a copy's directory, which must not change."""
+    """Yield the chunks of a volume's or a copy's directory, which must not change."""
     data = directory / DATA
     with disk_errors(f"read volume {name}", data):
         volume = await asyncio.to_thread(read_volume, directory)
@@ -32,7 +38,10 @@ async def send_directory(directory: Path, name: str, *, copy_id: str = "") -> As
             header = pb.VolumeHeader(name=name, size_bytes=await size_bytes, copy_id=copy_id)
         header.labels.update(volume.labels if volume else {})
         yield pb.VolumeChunk(header=header)
-        async with _in_thread(tree_digest, data) as digest, aclosing(tar.archive(data)) as archive:
+        if (state := await asyncio.to_thread(_read_merge_state, directory)) is not None:
+            for offset in range(0, len(state) or 1, _CHUNK_BYTES):
+                yield pb.VolumeChunk(merge_state=state[offset : offset + _CHUNK_BYTES])
+        async with _in_thread(_volume_digest, directory) as digest, aclosing(tar.archive(data)) as archive:
             try:
                 async for block in archive:
                     yield pb.VolumeChunk(data=block)
@@ -54,7 +63,7 @@ async def receive_copy(copies: VolumeCopies, chunks: AsyncIterator[pb.VolumeChun
     if await copies.find(header.copy_id) is None:
         async with copies.staging(header.copy_id, required_bytes=header.size_bytes, labels=header.labels) as staging:
             source_digest = await _extract(copies, staging.data, header.name, chunks)
-            async with _in_thread(tree_digest, staging.data) as digest:
+            async with _in_thread(_volume_digest, staging.data.parent) as digest:
                 if await digest != source_digest:
                     raise FailedPrecondition(
                         f"the copy of volume {header.name} differs from the original, and was deleted",
@@ -66,7 +75,7 @@ async def receive_copy(copies: VolumeCopies, chunks: AsyncIterator[pb.VolumeChun
 
 
 async def _extract(copies: VolumeCopies, directory: Path, name: str, chunks: AsyncIterator[pb.VolumeChunk]) -> str:
-    """Extract the stream's archive, and return the digest that follows it."""
+    """Store the stream's merge state, extract its archive, and return the digest that follows them."""
     digest = ""
 
     async def blocks() -> AsyncGenerator[bytes, None]:
@@ -75,7 +84,10 @@ async def _extract(copies: VolumeCopies, directory: Path, name: str, chunks: Asy
             if chunk.HasField("digest"):
                 digest = chunk.digest
                 return
-            yield chunk.data
+            if chunk.HasField("merge_state"):
+                await run_to_completion(partial(_append, directory.with_name(MERGE_STATE), chunk.merge_state))
+            else:
+                yield chunk.data
         raise Unavailable(
             f"the transfer of volume {name} ended early", remedy="Check the network between the nodes, and try again."
         )
@@ -96,6 +108,24 @@ async def _extract(copies: VolumeCopies, directory: Path, name: str, chunks: Asy
         async for _ in archive:  # tar stops reading at the archive's end marker
             pass
     return digest
+
+
+def _volume_digest(directory: Path, cancelled: threading.Event) -> str:
+    digest, state = tree_digest(directory / DATA, cancelled), _read_merge_state(directory)
+    return digest if state is None else f"{digest}+{sha256(state).hexdigest()}"
+
+
+def _read_merge_state(directory: Path) -> bytes | None:
+    try:
+        return (directory / MERGE_STATE).read_bytes()
+    except FileNotFoundError:
+        return None
+
+
+def _append(path: Path, data: bytes) -> None:
+    path.touch(0o600)
+    with path.open("ab") as file:
+        file.write(data)
 
 
 @asynccontextmanager

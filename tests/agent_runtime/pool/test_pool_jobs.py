@@ -102,6 +102,12 @@ async def test_a_volume_that_is_created_again_does_not_get_the_outdated_director
     assert (await node.create(job_volume(volume_id="second", is_conversion=True)) / "rows").exists()
 
 
+async def test_a_volume_with_a_merge_state_is_not_converted(node: PoolNode) -> None:
+    local_volume(node).with_name("merge-state").touch()
+    with pytest.raises(FailedPrecondition, match="holds a project's folder"):
+        await node.run(Job.CREATE, job_volume(is_conversion=True))
+
+
 async def test_no_empty_volume_hides_one_that_the_managers_have_forgotten(node: PoolNode) -> None:
     await node.create(job_volume())
     with pytest.raises(FailedPrecondition, match="an earlier cluster volume"):

@@ -23,6 +23,7 @@ from pyswarm.agent_runtime.volume.backup.changed_files import TIMESTAMP_LAG_SECO
 from pyswarm.agent_runtime.volume.freeze import FreezeBroken
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.volumes import Volume
+from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.restic import client, page_cache, retention
 from pyswarm.common.restic.commands import ResticCommand
 from pyswarm.common.restic.failures import RepositoryDamaged, WrongPassword
@@ -366,3 +367,36 @@ async def test_a_node_without_restic_says_what_to_install(node: BackupNode, monk
     monkeypatch.setenv("PATH", "/nonexistent")
     with pytest.raises(FailedPrecondition, match="apt install restic"):
         await node.backups.backup(node.job())
+
+
+@pytest.mark.long
+async def test_the_merge_state_is_restored_as_the_frozen_pass_read_it(backed_up: BackupNode) -> None:
+    await backed_up.backups.fetch(backed_up.job(copy_id="earlier"))
+    assert not (backed_up.copies.path("earlier") / "merge-state").exists()
+
+    state = backed_up.data.with_name("merge-state")
+    backed_up.on_freeze = lambda: atomic_write(state, f"freeze {len(backed_up.storage.freezes)}", sync=Sync.NONE)
+    backed_up.on_thaw = lambda: state.unlink()
+    await backed_up.backups.backup(backed_up.job())
+    await backed_up.backups.fetch(backed_up.job())
+    assert (backed_up.copies.path("c1") / "merge-state").read_text() == "freeze 2"
+
+
+@pytest.mark.long
+async def test_a_live_backup_is_repeated_after_a_merge(backed_up: BackupNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    state = backed_up.data.with_name("merge-state")
+
+    async def merge_once(
+        command: ResticCommand, environment: Mapping[str, str], directory: Path | None
+    ) -> ResticResult:
+        result = await run_restic(command, environment, directory)
+        if command.arguments[0] == "backup" and not state.exists():
+            (backed_up.data / "rows").write_text("merged")
+            state.write_text("manifest")
+        return result
+
+    monkeypatch.setattr(client, "run_restic", merge_once)
+    await backed_up.backups.backup(backed_up.job(is_live=True))
+    await backed_up.backups.fetch(backed_up.job())
+    copy = backed_up.copies.path("c1")
+    assert [(copy / name).read_text() for name in ("_data/rows", "merge-state")] == ["merged", "manifest"]

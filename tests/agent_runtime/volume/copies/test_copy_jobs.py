@@ -36,10 +36,11 @@ async def run(host: RuntimeHost, action: "Job.Action.ValueType", name: str, **id
     return result.volumes[0]
 
 
-async def transfer(host: RuntimeHost, name: str, copy_id: str) -> None:
+async def transfer(host: RuntimeHost, name: str, copy_id: str, **fields: Any) -> None:
     async with open_unix_channel(host.paths.runtime_socket) as channel:
         stub = VolumeDataStub(channel)
-        chunks = [chunk async for chunk in stub.ExportVolume(pb.ExportVolumeRequest(operation_id="op", name=name))]
+        request = pb.ExportVolumeRequest(operation_id="op", name=name, **fields)
+        chunks = [chunk async for chunk in stub.ExportVolume(request)]
         chunks[0].header.copy_id = copy_id
         await stub.ImportVolume(iter(chunks))
 
@@ -61,6 +62,22 @@ async def test_a_moved_volume_is_sealed_across_a_restart_and_never_starts_empty(
     await run(host, Job.ACTIVATE, "moved", copy_id="new")
     await host.live("stopped")
     assert await host.shell("cat /data/file", **mounting("moved")) == (0, ["row", "row"])
+
+
+async def test_the_merge_state_follows_its_data_and_is_not_sent_to_an_older_node(host: RuntimeHost) -> None:
+    await host.shell("echo row > /data/file", **mounting("merged"))
+    state = host.paths.volumes / "merged/merge-state"
+    state.write_text("moved")
+    await run(host, Job.SEAL, "merged")
+    with pytest.raises(FailedPrecondition, match="destination node is too old"):
+        await transfer(host, "merged", "received")
+    await transfer(host, "merged", "received", accepts_merge_state=True)
+    state.write_text("retained")
+    await run(host, Job.ACTIVATE, "merged", copy_id="received", replaced_copy_id="replaced")
+    assert state.read_text() == "moved"
+    await run(host, Job.FETCH, "renamed", copy_id="again", source_copy_id="replaced")
+    await run(host, Job.ACTIVATE, "renamed", copy_id="again")
+    assert (host.paths.volumes / "renamed/merge-state").read_text() == "retained"
 
 
 async def test_a_restore_waits_for_running_containers_and_reaches_created_ones(host: RuntimeHost) -> None:

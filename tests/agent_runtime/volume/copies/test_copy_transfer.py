@@ -209,3 +209,21 @@ async def test_an_archive_cannot_write_outside_its_copy(
     with pytest.raises(FailedPrecondition, match="Read-only file system" if trusts_names else "failed to write"):
         await receive_copy(copies, stream(chunks))
     assert metadata(outside) == before
+
+
+@pytest.mark.parametrize("state", [None, b"", b"manifest" * 300_000], ids=["none", "empty", "large"])
+async def test_the_merge_state_arrives_with_the_data(data: Path, copies: VolumeCopies, state: bytes | None) -> None:
+    (data.parent / "merge-staging").mkdir()
+    if state is not None:
+        data.with_name("merge-state").write_bytes(state)
+    await receive_copy(copies, stream(await export(data)))
+    extra = {path.name: path.read_bytes() for path in copies.path("c1").glob("merge-*")}
+    assert extra == ({} if state is None else {"merge-state": state})
+
+
+async def test_a_receiver_that_drops_the_merge_state_keeps_no_copy(data: Path, copies: VolumeCopies) -> None:
+    data.with_name("merge-state").write_bytes(b"manifest")
+    chunks = [chunk for chunk in await export(data) if not chunk.HasField("merge_state")]
+    with pytest.raises(FailedPrecondition, match="differs from the original"):
+        await receive_copy(copies, stream(chunks))
+    assert not copies.path("c1").exists()
