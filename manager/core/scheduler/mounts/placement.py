@@ -154,6 +154,8 @@ def place_by_mounts(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[Pl
                 placed = task, "", holds[0].wait_reason  # the task could otherwise land on a held node
         if placed is None and host_data is not None and (data := host_data.of(task.slot)) is not None:
             placed = _place_with_host_data(task, data, group)
+        if placed is None and destination is not None and not destination.volume_nodes:
+            placed = _place_with_former_volumes(task, group)
         if placed is None:
             unplaced_slots.add(slot)
         else:
@@ -380,6 +382,20 @@ def _place_with_data(task: Task, destination: Destination, group: PlacementGroup
     if reasons[0] != _STILL_STOPPING:
         data += f"; {_remedy(snapshot, volume_nodes[0], revision.service_name)}"
     return task, "", ReasonCode.DATA_NODE.of(node=name, data=data)
+
+
+def _place_with_former_volumes(task: Task, group: PlacementGroup) -> PlacementResult | None:
+    """Prefer the node of a slot's former volumes for its new ones. Its record names one node, and would forget them."""
+    snapshot, revision = group.snapshot, group.revision
+    home = snapshot.find(VolumeHome, volume_location_id(revision.service_name, task.slot))
+    if home is None or not home.volumes:
+        return None
+    info = group.table.infos.get(home.node_id)
+    if info is None or info.has_failed_start(revision.id, group.now):
+        return None
+    last = last_tasks_by_slot(snapshot, revision.service_id, frozenset(home.volumes)).get(task.slot)
+    former = _volume_node(snapshot, "", home.node_id, home.hostname, last)
+    return _place_with_data(task, Destination((former,), is_required=False), group)
 
 
 def _place_with_host_data(task: Task, data: HostData, group: PlacementGroup) -> PlacementResult | None:

@@ -179,6 +179,18 @@ def test_other_volumes_are_other_data():
     assert [task.node_id != first.node_id for task in world.running("db")] == [True]
 
 
+def test_a_new_volume_joins_the_former_one_which_a_rollback_then_finds():
+    world = World(nodes=3)
+    world.create(with_data())
+    world.settle()
+    (first,) = world.running("db")
+    world.create(a_service_spec("web", replicas=2))
+    world.update(with_data(mount=replace(DATA, source="new-data")))
+    world.settle()
+    (home,) = world.snapshot.all(VolumeHome)
+    assert (home.node_id, home.volumes) == (first.node_id, ("new-data", "db-data"))
+
+
 def test_a_node_that_was_removed_is_named():
     world = World(nodes=2)
     world.create(with_data())
