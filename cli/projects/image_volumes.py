@@ -19,6 +19,7 @@ from pyswarm.cli.compose.project.shared_namespaces import container_name_of, sid
 from pyswarm.cli.compose.trees import services_of
 from pyswarm.cli.projects.mounts.model import MountKind, MountRow
 from pyswarm.cli.projects.mounts.volume_names import replica_volume_name
+from pyswarm.cli.projects.renewed_volumes import first_generation
 from pyswarm.common.clients.stored_logins import StoredLogins
 from pyswarm.common.dedicated_task import run_together
 from pyswarm.common.printable import escape_message
@@ -165,13 +166,20 @@ def image_volume_rows(spec: ServiceSpec, origins: Origins) -> Iterator[MountRow]
             yield MountRow(key, "", target, MountKind.DATA, "a VOLUME of its image", _volume_name(spec, origin, target))
 
 
+def replica_volumes(spec: ServiceSpec, origins: Origins) -> list[str]:
+    """Return the first names of the volumes that stand for the spec's anonymous volumes and `VOLUME`s (pure)."""
+    return [row.name for row in image_volume_rows(spec, origins)]
+
+
 def _volume_name(spec: ServiceSpec, origin: Origin, target: str) -> str:
     return replica_volume_name(origin.service, origin.companion, target, is_per_node=spec.mode.is_per_node)
 
 
 def _image_volume_targets(spec: ServiceSpec, origin: Origin) -> list[str]:
     mounts = mounts_of(spec.task_template)
-    return [mount.target for mount in mounts if mount.source == _volume_name(spec, origin, mount.target)]
+    return [
+        mount.target for mount in mounts if first_generation(mount.source) == _volume_name(spec, origin, mount.target)
+    ]
 
 
 def _restart_warnings(spec: ServiceSpec, deployed: ServiceSpec | None, origins: Origins) -> Iterator[str]:

@@ -9,8 +9,9 @@ from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.pull_policy import PullPolicy, pull_policies
 from pyswarm.cli.compose.project.shared_namespaces import running_services
-from pyswarm.cli.projects.image_volumes import add_image_volumes, container_origins, with_image_volumes
+from pyswarm.cli.projects.image_volumes import add_image_volumes, container_origins, replica_volumes, with_image_volumes
 from pyswarm.cli.projects.missing_images import check_images_exist
+from pyswarm.cli.projects.renewed_volumes import Generations
 from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
@@ -39,6 +40,7 @@ class ProjectImages:
         *,
         pull: str,
         built: Collection[str],
+        generations: Generations | None = None,
     ) -> None:
         self._settings = settings
         self._client = client
@@ -48,6 +50,7 @@ class ProjectImages:
         self._rows = rows
         self._pull = pull
         self._built = built
+        self._generations = generations or Generations()
         self._logins: dict[str, Login] | None = None
         self._warnings: dict[str, None] = {}
         self._warnings_taken = 0
@@ -101,10 +104,13 @@ class ProjectImages:
         )
         self._warnings |= dict.fromkeys(warnings)
         complete = {spec.name: spec for spec in with_volumes}
-        return tuple(
+        specs = [
             complete.get(spec.name) or add_image_volumes(pinned[spec.name], {}, deployed.get(spec.name), self._origins)
             for spec in specs
-        )
+        ]
+        specs = tuple(self._generations.apply(spec, replica_volumes(spec, self._origins)) for spec in specs)
+        self._warnings |= dict.fromkeys(self._generations.warnings(specs))
+        return specs
 
     async def logins(self, specs: Sequence[ServiceSpec]) -> dict[str, Login]:
         """Return the user's logins for the registries of the images that the project does not build."""

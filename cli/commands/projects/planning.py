@@ -27,6 +27,8 @@ from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
 from pyswarm.cli.projects.mounts import MountKind, Upload, fetch_deployed
 from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.previews import with_free_ports, with_own_names
+from pyswarm.cli.projects.renewed_volumes import Generations, with_current_names
+from pyswarm.cli.projects.replicas import kept_specs
 from pyswarm.cli.projects.selection import build_name_of, named_services, reachable, with_dependencies
 from pyswarm.cli.projects.service_state import ServiceState, state_of
 from pyswarm.cli.projects.steps import awaited_steps, outdated_steps
@@ -59,6 +61,8 @@ class UpOptions(Struct, frozen=True, kw_only=True):
     no_build: bool
     pull: str
     force_recreate: bool
+    no_recreate: bool = False
+    renew_anon_volumes: bool = False
     remove_orphans: bool
     take_over: bool
     upload_data: bool | None
@@ -85,6 +89,7 @@ class DeployedStack(Struct, frozen=True):
 class ProjectPlan:
     """`deploy` is the request that the managers have planned. Its `services` are provisional if images are missing:
     `specs` has the same services with the bare names of built images, to be pinned again after the builds.
+    `kept` names the selected services that keep their deployed version; they are not in `specs`.
     `data_volumes` are the volumes that replace local paths.
     """
 
@@ -97,6 +102,11 @@ class ProjectPlan:
     deployed: DeployedStack
     uploads: Sequence[Upload]
     data_volumes: frozenset[str]
+    kept: frozenset[str] = frozenset()
+
+    @property
+    def selected(self) -> frozenset[str]:
+        return self.kept | {spec.name for spec in self.specs}
 
 
 async def read_stack(client: ControlClient, name: str) -> DeployedStack:
@@ -124,6 +134,8 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     selected = named if options.no_deps else with_dependencies(stack.services, named)
     specs = [with_project_label(spec, project.default_name) for spec in stack.services if spec.name in selected]
     specs = with_machine_constraint(specs, list(deployed.specs.values()))
+    kept = kept_specs(specs, deployed.specs) if options.no_recreate else {}
+    specs = [spec for spec in specs if spec.name not in kept]
     request = _with_used_payloads(request, specs)
     inactive = {stack_service_name(name, key) for key in project.inactive_services}
     orphans = sorted(deployed.specs.keys() - {spec.name for spec in stack.services} - inactive)
@@ -139,20 +151,31 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         deployed, unbuilt
     )
     references |= {image: status.reference for image, status in builds.items() if status.reference}
+    generations = Generations(deployed_mounts, renewed=named if options.renew_anon_volumes else ())
     images = ProjectImages(
-        settings, client, translation.mounts.project, deployed.rows, pull=options.pull, built=references
+        settings,
+        client,
+        translation.mounts.project,
+        deployed.rows,
+        pull=options.pull,
+        built=references,
+        generations=generations,
     )
     services = await images.pin(with_images(specs, references), missing_digest=_PLACEHOLDER_DIGEST, dry_run=True)
     services = without_implied_network_on_windows(services, stack)
     if not options.take_over:
         check_takeover(name, project.default_name, services, list(deployed.specs.values()), removed=removed)
 
-    restarted = _restart_reasons(deployed, services, forced=named if options.force_recreate else ())
+    services = (*services, *kept.values())
+    flag = "--force-recreate" if options.force_recreate else "--renew-anon-volumes" * options.renew_anon_volumes
+    restarted = _restart_reasons(deployed, services, forced=dict.fromkeys(named, flag) if flag else {})
+    untouched = {name for name, spec in kept.items() if spec == deployed.specs[name] and name not in restarted}
+    sent = [spec for spec in services if spec.name not in untouched]
     # As under Compose, a changed secret or config file is simply used.
     policy = ContentPolicy(rotated_secrets=frozenset(secret.name for secret in request.secrets), rotates_configs=True)
     deploy = replace(
-        deploy_of(request, services, networks=stack.networks, rows=deployed.rows, policy=policy, prune=bool(removed)),
-        retained_services=frozenset(deployed.specs.keys() - selected - removed),
+        deploy_of(request, sent, networks=stack.networks, rows=deployed.rows, policy=policy, prune=bool(removed)),
+        retained_services=frozenset(deployed.specs.keys() - (selected - untouched) - removed),
         recreated_services=frozenset(restarted),
         is_undoable=True,
         may_open_loopback_ports=True,
@@ -178,7 +201,9 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     summary = replace(summary, warnings=tuple(warnings))
     deploy = replace(deploy, unchanged_since=planned.version)
     data_volumes = frozenset(row.name for row in translation.mounts.rows if row.kind is MountKind.DATA and row.source)
-    return ProjectPlan(summary, request, deploy, specs, builds, images, deployed, uploads, data_volumes)
+    return ProjectPlan(
+        summary, request, deploy, specs, builds, images, deployed, uploads, data_volumes, frozenset(kept)
+    )
 
 
 def _with_used_payloads(request: StackRequest, specs: Sequence[ServiceSpec]) -> StackRequest:
@@ -248,7 +273,7 @@ def _deployed_images(deployed: DeployedStack, names: Collection[str]) -> dict[st
 
 
 def _restart_reasons(
-    deployed: DeployedStack, specs: Sequence[ServiceSpec], *, forced: Collection[str]
+    deployed: DeployedStack, specs: Sequence[ServiceSpec], *, forced: Mapping[str, str]
 ) -> dict[str, str]:
     """Return the services whose tasks are replaced even if they are unchanged. Compose also starts what has stopped."""
     states = {spec.name: deployed.states[spec.name] for spec in specs if spec.name in deployed.states}
@@ -258,7 +283,7 @@ def _restart_reasons(
     return {
         **outdated_steps(completed, list(planned.values()), services, deployed.tasks),
         **{name: "it has failed" for name, state in states.items() if state.has_stopped},
-        **{name: "--force-recreate" for name in states if name in forced},
+        **{name: flag for name, flag in forced.items() if name in states},
     }
 
 
@@ -287,7 +312,8 @@ async def _with_details(
         row for row in translation.mounts.rows if stack_service_name(summary.stack, owners[row.service]) in selected
     ]
     origins, listed = container_origins(translation.mounts.project), {row.name for row in rows}
-    for spec in (service.spec for service in summary.services if service.spec is not None):
+    specs = [service.spec for service in summary.services if service.spec is not None]
+    for spec in specs:
         rows += (row for row in image_volume_rows(spec, origins) if row.name not in listed)
-    mounts = summarize_mounts(rows, summary.services, volume_nodes, stack=summary.stack)
+    mounts = summarize_mounts(with_current_names(rows, specs), summary.services, volume_nodes, stack=summary.stack)
     return replace(summary, mounts=tuple(mounts)), unmet

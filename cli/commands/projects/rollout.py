@@ -187,7 +187,7 @@ class Rollout:
         if failure is None and not stages_left:
             # The deploy may have broken a service that it has not changed, or one may have failed meanwhile.
             states = (await read_stack(self._client, self._stack)).states
-            names = [spec.name for spec in self._plan.specs if spec.name in states and not states[spec.name].is_settled]
+            names = [name for name in sorted(self._plan.selected & states.keys()) if not states[name].is_settled]
             goals = [self._limited(self._goals.get(name, states[name].goal), ends_at) for name in names]
             failure = await self._wait(goals, self._deadline)
             echo_warnings(dict.fromkeys(self._warnings))

@@ -36,6 +36,7 @@ from pyswarm.cli.contexts.addresses import parse_address
 from pyswarm.cli.progress.convergence import FAILING_STATES, failing_warning
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import Upload
+from pyswarm.cli.projects.replicas import with_scale
 from pyswarm.cli.projects.summary import Summary
 from pyswarm.cli.projects.summary_output import summary_json, summary_text
 from pyswarm.cli.settings import Settings, pass_settings
@@ -81,6 +82,14 @@ class _Result(Struct, frozen=True):
     help="`always` looks tags up again; otherwise a deployed service keeps its digest (default: its pull_policy)",
 )
 @click.option("--force-recreate", is_flag=True, help="Replace tasks even if their service is unchanged")
+@click.option("--no-recreate", is_flag=True, help="Leave deployed services as they are, except for their replicas")
+@click.option(
+    "-V",
+    "--renew-anon-volumes",
+    is_flag=True,
+    help="Replace tasks, and give them new anonymous volumes; the old volumes stay on their nodes",
+)
+@click.option("--scale", multiple=True, metavar="SERVICE=NUM", help="Run NUM replicas, whatever the Compose file says")
 @click.option("--no-deps", is_flag=True, help="Do not deploy the services that the named ones depend on")
 @remove_orphans_option
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing")
@@ -110,14 +119,16 @@ def up(
     empty_data: bool,
     discard_writes: bool,
     pull: str | None,
+    scale: Sequence[str],
     detach: bool,  # noqa: ARG001 - accepted because Compose's users type it
     wait_timeout: float,
     **flags: Any,
 ) -> None:
     if upload_data and empty_data:
         raise click.UsageError("--upload-data and --empty-data cannot be combined")
-    if flags["build"] and flags["no_build"]:
-        raise click.UsageError("--build and --no-build cannot be combined")
+    for pair in (("build", "no_build"), ("force_recreate", "no_recreate"), ("no_recreate", "renew_anon_volumes")):
+        if all(flags[name] for name in pair):
+            raise click.UsageError("--{} and --{} cannot be combined".format(*pair).replace("_", "-"))
     options = UpOptions(
         upload_data=False if empty_data else upload_data or yes or None,
         discard_writes=discard_writes or yes,
@@ -125,7 +136,7 @@ def up(
         wait_seconds=wait_timeout,
         **flags,
     )
-    project = load_project(replace(project_options, services=tuple(options.services)))
+    project = with_scale(load_project(replace(project_options, services=tuple(options.services))), scale)
     with redirect_stdout(sys.stderr) if format_ else nullcontext():
         result = _ask_and_run(settings, project, options)
     if format_:
@@ -211,7 +222,7 @@ async def _finish(
     status: str,
 ) -> _Result:
     """Wait until the proxy serves the deployed services' routes, and print the URLs of their ports and routes."""
-    names = {spec.name for spec in plan.specs}
+    names = plan.selected
     services = [row.service for row in deployed.rows if row.spec.name in names]
     has_ports = any(service.ports for service in services)
     endpoints = list(endpoints_of(services, deployed.tasks, await _cluster_host(settings, client) if has_ports else ""))
