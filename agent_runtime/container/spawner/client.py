@@ -122,8 +122,8 @@ class SpawnerClient:
     """Connection to the spawner. If `native` is true, a new spawner uses the C executor, provided that it was built.
 
     `on_exit(id, record)` is called for every exit; the record is None if an older spawner only wrote it to disk.
-    `on_lost()` is called when the spawner is gone, unless it was just started and never answered: the daemon would
-    replace it at once, and so start failing spawners in an endless loop.
+    `on_lost()` is called when the spawner is gone, unless it never answered: the daemon would replace it at once, and
+    so start failing spawners in an endless loop.
     """
 
     def __init__(
@@ -150,10 +150,8 @@ class SpawnerClient:
         self._can_join_pid_namespace = False
         self._starting: dict[str, asyncio.Future[Started]] = {}
         self._barriers: dict[str, StartBarrierHandle] = {}
-        self._hello: asyncio.Future[dict[str, Any]] | None = None
+        self._hello: asyncio.Future[dict[str, Any] | None] | None = None
         self._connecting = asyncio.Lock()
-        self._is_new_spawner = False
-        """Whether the last `connect` started the spawner."""
         self._writable = asyncio.Event()
         """Set when the spawner's socket is writable again, or the spawner is gone."""
         self._children: set[int] = set()
@@ -168,35 +166,42 @@ class SpawnerClient:
             if self._connection is not None:
                 return
             self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-            existing = self._connect_existing()
-            if existing is None and not may_start:
+            # A spawner without containers exits once its daemon has left, even if a connection is waiting.
+            if (existing := self._connect_existing()) is not None and await self._handshake(existing):
                 return
-            connection, self._is_new_spawner = existing or self._spawn(), existing is None
-            connection.setblocking(False)
-            loop = asyncio.get_running_loop()
-            self._hello = loop.create_future()
-            self._connection = connection
-            loop.add_reader(connection, self._receive)
-            try:
-                async with asyncio.timeout(_HELLO_SECONDS):
-                    hello = await self._hello
-            except TimeoutError:
-                self._disconnect()
-                raise Unavailable(
-                    "the container monitor (spawner) is not responding", remedy=f"See {self._log_file}; try again."
-                ) from None
-            if hello["version"] != protocol.VERSION:
-                self._disconnect()
-                raise Unavailable(
-                    f"the running container monitor (spawner) uses protocol version {hello['version']}, but the "
-                    f"runtime daemon needs {protocol.VERSION}",
-                    remedy="Stop this node's containers to replace it, or run the version that started it.",
-                )
-            self.pid, self.owned = hello["pid"], set(hello["containers"])
-            self._can_hold_terminals = hello.get("holds_terminals", False)
-            self.can_hold_containers = hello.get("hands_over_gates", False)
-            self._can_join_pid_namespace = hello.get("joins_pids", False)
-            self.accepts_pauses = hello.get("accepts_pauses", False)
+            if may_start and not await self._handshake(self._spawn()):
+                raise Unavailable("the container monitor (spawner) exited at startup", remedy=f"See {self._log_file}.")
+
+    async def _handshake(self, connection: socket.socket) -> bool:
+        """Wait for the spawner's hello. Return False if the spawner exits instead."""
+        connection.setblocking(False)
+        loop = asyncio.get_running_loop()
+        self._hello = loop.create_future()
+        self._connection = connection
+        loop.add_reader(connection, self._receive)
+        try:
+            async with asyncio.timeout(_HELLO_SECONDS):
+                hello = await self._hello
+        except TimeoutError:
+            self._disconnect()
+            raise Unavailable(
+                "the container monitor (spawner) is not responding", remedy=f"See {self._log_file}; try again."
+            ) from None
+        if hello is None:
+            return False
+        if hello["version"] != protocol.VERSION:
+            self._disconnect()
+            raise Unavailable(
+                f"the running container monitor (spawner) uses protocol version {hello['version']}, but the "
+                f"runtime daemon needs {protocol.VERSION}",
+                remedy="Stop this node's containers to replace it, or run the version that started it.",
+            )
+        self.pid, self.owned = hello["pid"], set(hello["containers"])
+        self._can_hold_terminals = hello.get("holds_terminals", False)
+        self.can_hold_containers = hello.get("hands_over_gates", False)
+        self._can_join_pid_namespace = hello.get("joins_pids", False)
+        self.accepts_pauses = hello.get("accepts_pauses", False)
+        return True
 
     @property
     def _socket_path(self) -> Path:
@@ -468,12 +473,6 @@ class SpawnerClient:
         )
         self._disconnect()
         self.owned = set()  # a new set, since the dead spawner's barriers still refer to the old one
-        if self._hello is not None and not self._hello.done():
-            self._hello.set_exception(
-                Unavailable("the container monitor (spawner) exited at startup", remedy=f"See {self._log_file}.")
-            )
-            if self._is_new_spawner:
-                return
         for future in self._starting.values():
             if not future.done():
                 future.set_exception(Unavailable("the container monitor (spawner) died while starting the container"))
@@ -486,7 +485,10 @@ class SpawnerClient:
             if not reply.done():
                 reply.set_result(None)
         self._terminals.clear()
-        self._on_lost()
+        if self._hello is not None and not self._hello.done():
+            self._hello.set_result(None)
+        else:
+            self._on_lost()
 
     def _disconnect(self) -> None:
         if self._connection is not None:

@@ -117,3 +117,20 @@ async def test_a_spawner_continues_when_it_cannot_log_to_a_full_disk(tmp_path: P
             with pytest.raises(StartFailed):
                 await client.execute("box/1", [no_cgroup.fileno()] * 4, into_cgroup=True)
     client.close()
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize("may_start", [True, False])
+async def test_a_spawner_that_exits_without_accepting_counts_as_none(tmp_path: Path, may_start: bool) -> None:
+    """A spawner without containers exits when its daemon leaves, and the next daemon may connect just before that."""
+    losses: list[None] = []
+    client = SpawnerClient(
+        tmp_path, tmp_path / "log", native=False, on_exit=lambda *_: None, on_lost=lambda: losses.append(None)
+    )
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+        listener.bind(str(tmp_path / "spawner.sock"))
+        listener.listen()
+        asyncio.get_running_loop().call_soon(listener.close)
+        await client.connect(may_start=may_start)
+    assert (client.pid is not None, losses) == (may_start, [])
+    client.close()
