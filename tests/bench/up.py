@@ -1,11 +1,17 @@
 """Benchmark `pyswarm up` against `docker compose up`: after an edit of one source file, and with nothing changed.
 
-    python tests/bench/up.py [--rounds 7] [--compose 28|29] [--health-check]
+    python tests/bench/up.py [--rounds 7] [--compose 28|29] [--health-check] [--cases built,read-only,writable,large]
 
 Each tool has a lab host, and runs there against the local socket: a cluster of one node, or Debian's dockerd with
 BuildKit. Both get the same project, without any setting for either: a Python web service, built from a layer of
 dependencies and its source, with a mounted file, and PostgreSQL with a named volume. The web service exits at once on
 SIGTERM, so Compose never waits for its kill timeout. A first deploy and a first edit warm the caches.
+
+In the case `built` the source is copied into the image, and Compose needs `up --build -d`. In the others it is mounted:
+read-only, writable, or writable among 10,000 files. The program does not reload its code, and `docker compose up -d`
+would leave it running. So Compose is timed with both commands that make the edit live: `restart web`, its quickest, and
+`up -d --force-recreate web`. `pyswarm up` needs no flag. It stops a service with a writable folder first, as Compose
+does, so only in the first two cases may none of its requests fail.
 
 A client outside the hosts starts a request every 10 ms, each on a new connection and without waiting for earlier ones,
 so that a lost SYN does not delay its sight of the new version. The tools take turns, and a ratio is our median time
@@ -16,22 +22,22 @@ import argparse
 import asyncio
 import json
 import os
-import shutil
 import statistics
 import sys
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
 sys.path.pop(0)  # this folder, whose peers.py would hide the package `peers`
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.docker_hosts import SOCKET, WORK, boot_dockerd, inside, lab_with_image
+from lib.compose_hosts import boot_compose, boot_pyswarm
+from lib.docker_hosts import lab_with_image
 from lib.images.build_host import write_files
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
 from lib.postgres import DATA, POSTGRES
@@ -42,12 +48,11 @@ from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import REGISTRY
 from pyswarm.worker.kernel.namespaces import NamespaceHandle
 
-EDIT_AIM, UNCHANGED_AIM = 0.7, 1.0
+EDIT_AIM, UNCHANGED_AIM = 0.6, 1.0
 PORT = 8000
 REQUEST_INTERVAL_SECONDS = 0.01
 REQUEST_TIMEOUT_SECONDS = 2.0
 TIMEOUT_SECONDS = 120.0
-BUILDX_PLUGIN = Path(clients.__file__).with_name("files") / "buildx.sh"
 
 _PYTHON = Path("/usr/bin/python3").resolve()
 PYTHON_IMAGE = ImageRecipe(
@@ -109,22 +114,51 @@ with Server(("", settings["port"]), Handler) as server:
 
 
 @dataclass(frozen=True)
+class Case:
+    """`mount` holds the source, or is empty if the image does."""
+
+    title: str
+    mount: str = ""
+    other_files: int = 0
+
+    @property
+    def may_fail_requests(self) -> bool:
+        return bool(self.mount) and not self.mount.endswith(":ro")
+
+    def files(self, *, has_health_check: bool) -> dict[str, str]:
+        files = PROJECT | {"Dockerfile": PROJECT["Dockerfile"] + HEALTHCHECK * has_health_check}
+        if self.mount:
+            files["Dockerfile"] = files["Dockerfile"].replace("COPY src/ .\n", "")
+            files["compose.yaml"] = files["compose.yaml"].replace('["./settings', f'["{self.mount}", "./settings')
+        return files | {f"src/part{n // 50}/module{n}.py": f"NUMBER = {n}\n" * 100 for n in range(self.other_files)}
+
+
+CASES = {
+    "built": Case("an edit in the image"),
+    "read-only": Case("an edit in a read-only folder", "./src:/app:ro"),
+    "writable": Case("an edit in a writable folder", "./src:/app"),
+    "large": Case("the same among 10,000 files", "./src:/app", other_files=10_000),
+}
+
+
+@dataclass(frozen=True)
 class Tool:
-    """`up` is the command without its flags, and `build_flags` make it deploy edited sources."""
+    """`program` takes Compose's verbs, and `deploy` is the verb with its arguments that makes an edit live."""
 
     name: str
     host: LabHost
-    up: Sequence[str]
-    build_flags: Sequence[str] = ()
+    program: Sequence[str]
+    deploy: Sequence[str]
+    project: str = "shop"
 
     @property
     def folder(self) -> Path:
-        return self.host.state / "shop"
+        return self.host.state / self.project
 
-    def run(self, *flags: str) -> float:
+    def run(self, *arguments: str) -> float:
         """Return the seconds until the command returned."""
         began = time.monotonic()
-        self.host.run("env", "-C", str(self.folder), *self.up, *flags, timeout_seconds=TIMEOUT_SECONDS)
+        self.host.run("env", "-C", str(self.folder), *self.program, *arguments, timeout_seconds=TIMEOUT_SECONDS)
         return time.monotonic() - began
 
     def server_pids(self) -> list[str]:
@@ -197,32 +231,9 @@ class Client:
         self.responses.append(Response(int(body) if body else None, sent_at, time.monotonic()))
 
 
-def boot_pyswarm(lab: Lab, name: str) -> Tool:
-    host = lab.boot(name)
-    lab.wait_until(
-        lambda: host.run("pyswarm", "info", check=False).returncode == 0, "pyswarmd", timeout_seconds=TIMEOUT_SECONDS
-    )
-    host.run("pyswarm", "init", "--advertise-addr", host.address)
-    return Tool("pyswarm", host, (f"XDG_CACHE_HOME={host.state}/cache", "pyswarm", "up"))
-
-
-def boot_compose(lab: Lab, name: str, docker: Path) -> Tool:
-    host = boot_dockerd(lab, name)
-    plugins = inside(host, WORK / "config/cli-plugins")
-    plugins.mkdir(parents=True)
-    (plugins / "docker-compose").symlink_to(docker.with_name("docker-compose"))
-    Path(shutil.copy(BUILDX_PLUGIN, plugins / "docker-buildx")).chmod(0o755)
-    path = f"PATH={docker.parent}:{host.environment()['PATH']}"
-    variables = (f"DOCKER_HOST=unix://{SOCKET}", f"DOCKER_CONFIG={WORK}/config", f"XDG_RUNTIME_DIR={WORK}")
-    command = (path, *variables, "DOCKER_BUILDKIT=1", "docker")
-    # BuildKit then asks no registry about the base image.
-    host.run("env", *command, "pull", f"{REGISTRY}/python:1")
-    return Tool("compose", host, (*command, "compose", "up", "-d"), ("--build",))
-
-
-def deploy(lab: Lab, tool: Tool, *, has_health_check: bool) -> None:
-    write_files(tool.folder, PROJECT | {"Dockerfile": PROJECT["Dockerfile"] + HEALTHCHECK * has_health_check})
-    tool.run(*tool.build_flags)
+def deploy(lab: Lab, tool: Tool, files: dict[str, str]) -> None:
+    write_files(tool.folder, files)
+    tool.run(*tool.deploy)
     client = Client(lab, tool.host)
     with client.requesting():
         client.wait_for(0)
@@ -234,9 +245,12 @@ def edit(lab: Lab, tool: Tool, version: int) -> Edit:
     client = Client(lab, tool.host)
     with client.requesting():
         client.wait_for(version - 1)
+        source = tool.folder / "src/version.py"
+        # Python takes a file of the same size and second for the one that it has compiled.
+        time.sleep(max(0, source.stat().st_mtime + 1 - time.time()))
         edited_at = time.monotonic()
-        (tool.folder / "src/version.py").write_text(f"VERSION = {version}\n")
-        return_seconds = tool.run(*tool.build_flags)
+        source.write_text(f"VERSION = {version}\n")
+        return_seconds = tool.run(*tool.deploy)
         answered_at = client.wait_for(version)
     responses = client.responses
     slowest = max(response.ended_at - response.sent_at for response in responses)
@@ -248,12 +262,33 @@ def in_turn(items: Sequence[Tool], number: int) -> Sequence[Tool]:
     return items if number % 2 else items[::-1]
 
 
-def measure_edits(lab: Lab, ours: Tool, compose: Tool, rounds: int) -> dict[str, float]:
-    edits = defaultdict[str, list[Edit]](list)
-    for version in range(1, rounds + 2):
-        for tool in in_turn((ours, compose), version):
-            edits[tool.name].append(edit(lab, tool, version))
-    print(f"{'one file edited':<34}{'answers, s':>11}{'returns, s':>12}{'slowest request, s':>20}  failed requests")
+def measure_case(lab: Lab, name: str, ours: Tool, compose: Tool, options: argparse.Namespace) -> dict[str, float]:
+    case = CASES[name]
+    ours, compose = (replace(tool, project=f"shop-{name}") for tool in (ours, compose))
+    for tool in (ours, compose):
+        deploy(lab, tool, case.files(has_health_check=options.health_check))
+    if case.mount:
+        restart = replace(compose, name="compose restart", deploy=("restart", "web"))
+        recreate = replace(compose, name="compose up --force-recreate", deploy=("up", "-d", "--force-recreate", "web"))
+        peers = {"compose": restart, "compose_recreate": recreate}
+        figures = measure_edits(lab, case, ours, peers, options.rounds)
+        figures = {f"{name.replace('-', '_')}_{key}": value for key, value in figures.items()}
+    else:
+        figures = measure_edits(lab, case, ours, {"compose": compose}, options.rounds)
+        figures |= measure_unchanged(ours, compose, 3 * options.rounds)
+    for tool in (ours, compose):
+        tool.run("down")
+    return figures
+
+
+def measure_edits(lab: Lab, case: Case, ours: Tool, peers: dict[str, Tool], rounds: int) -> dict[str, float]:
+    """`peers` are by their names in the figures."""
+    edits, versions = defaultdict[str, list[Edit]](list), Counter[str]()
+    for number in range(1, rounds + 2):
+        for tool in in_turn((ours, *peers.values()), number):
+            versions[tool.host.name] += 1
+            edits[tool.name].append(edit(lab, tool, versions[tool.host.name]))
+    print(f"\n{case.title:<34}{'answers, s':>11}{'returns, s':>12}{'slowest request, s':>20}  failed requests")
     answers, returns, failures = {}, {}, {}
     for name, (_, *counted) in edits.items():
         answers[name] = statistics.median(each.answer_seconds for each in counted)
@@ -262,28 +297,31 @@ def measure_edits(lab: Lab, ours: Tool, compose: Tool, rounds: int) -> dict[str,
         slowest = max(each.slowest_request_seconds for each in counted)
         failed = f"{failures[name]} of {sum(each.requests for each in counted)}"
         print(f"{name:<34}{answers[name]:>11.3f}{returns[name]:>12.3f}{slowest:>20.3f}  {failed}")
-    ratio, return_ratio = (medians[ours.name] / medians[compose.name] for medians in (answers, returns))
-    verdict = "meets" if ratio <= EDIT_AIM and not failures[ours.name] else "misses"
-    print(f"{'ratio':<34}{ratio:>11.2f}{return_ratio:>12.2f}  {verdict} the aim of {EDIT_AIM:g} with no failed request")
-    return {
-        "edit_answers_vs_compose": round(ratio, 2),
-        "edit_returns_vs_compose": round(return_ratio, 2),
-        "edit_failed_requests": failures[ours.name],
-        "edit_failed_requests_of_compose": failures[compose.name],
-    }
+    figures: dict[str, float] = {"edit_failed_requests": failures[ours.name]}
+    aim = f"{EDIT_AIM:g}{'' if case.may_fail_requests else ' with no failed request'}"
+    for key, peer in peers.items():
+        ratio, return_ratio = (medians[ours.name] / medians[peer.name] for medians in (answers, returns))
+        verdict = "meets" if ratio <= EDIT_AIM and (case.may_fail_requests or not failures[ours.name]) else "misses"
+        print(f"{'to ' + peer.name:<34}{ratio:>11.2f}{return_ratio:>12.2f}  {verdict} the aim of {aim}")
+        figures |= {
+            f"edit_answers_vs_{key}": round(ratio, 2),
+            f"edit_returns_vs_{key}": round(return_ratio, 2),
+            f"edit_failed_requests_of_{key}": failures[peer.name],
+        }
+    return figures
 
 
 def measure_unchanged(ours: Tool, compose: Tool, rounds: int) -> dict[str, float]:
     commands = [
-        ("pyswarm up", ours, ()),
-        ("docker compose up -d", compose, ()),
-        ("docker compose up --build -d", compose, compose.build_flags),
+        ("pyswarm up", ours, ours.deploy),
+        ("docker compose up -d", compose, ("up", "-d")),
+        ("docker compose up --build -d", compose, compose.deploy),
     ]
     seconds, restarts = defaultdict[str, list[float]](list), defaultdict[str, int](int)
     for number in range(rounds):
-        for name, tool, flags in commands if number % 2 else commands[::-1]:
+        for name, tool, arguments in commands if number % 2 else commands[::-1]:
             pids = tool.server_pids()
-            seconds[name].append(tool.run(*flags))
+            seconds[name].append(tool.run(*arguments))
             restarts[name] += tool.server_pids() != pids
     own, plain, with_build = medians = [statistics.median(seconds[name]) for name, *_ in commands]
     print(f"\n{'nothing changed':<34}{'returns, s':>11}{'restarts':>12}{'ratio':>8}")
@@ -303,7 +341,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=7, help="edits; unchanged runs are three times as many (7)")
     parser.add_argument("--compose", choices=("28", "29"), default="29", help="the generation of Docker's clients (29)")
     parser.add_argument("--health-check", action="store_true", help="give the web service's image a HEALTHCHECK")
+    parser.add_argument("--cases", default=",".join(CASES), help="separated by commas (%(default)s)")
     options = parser.parse_args()
+    if unknown := set(options.cases.split(",")) - set(CASES):
+        parser.error(f"no such case: {', '.join(sorted(unknown))}; there are {', '.join(CASES)}")
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
     if os.geteuid() != 0:
@@ -313,10 +354,15 @@ def main() -> None:
     with lab_with_image(hosts=2) as lab:
         push_to_lab(lab, debian_image(PYTHON_IMAGE), "python:1")
         push_to_lab(lab, debian_image(POSTGRES), "postgres:1")
-        tools = boot_pyswarm(lab, "m1"), boot_compose(lab, "m2", clients.PROGRAMS[options.compose])
-        for tool in tools:
-            deploy(lab, tool, has_health_check=options.health_check)
-        figures = measure_edits(lab, *tools, options.rounds) | measure_unchanged(*tools, 3 * options.rounds)
+        node = boot_pyswarm(lab, "m1")
+        host, docker = boot_compose(lab, "m2", clients.PROGRAMS[options.compose])
+        # BuildKit then asks no registry about the base image.
+        host.run("env", *docker, "pull", f"{REGISTRY}/python:1")
+        ours = Tool("pyswarm up", node, (f"XDG_CACHE_HOME={node.state}/cache", "pyswarm"), ("up",))
+        compose = Tool("compose up --build", host, (*docker, "compose"), ("up", "-d", "--build"))
+        figures: dict[str, float] = {}
+        for name in options.cases.split(","):
+            figures |= measure_case(lab, name, ours, compose, options)
     print(json.dumps(figures))
 
 
