@@ -41,19 +41,19 @@ def apply_group(directory: str, group: int) -> None:
         _change_tree(root, partial(_change, group=group))
 
 
-def apply_owner(top: int, owner: tuple[int, int]) -> None:
-    """Give root's files at and below the descriptor `top` to a user and group, unless `top` is not root's.
+def apply_owner(top: int, owner: tuple[int, int], *, former: int = 0) -> None:
+    """Give the files of the user `former` at and below the descriptor `top` to a user and group, if `top` is one.
 
     `top` is changed last, so that an interrupted walk is repeated. Raises OSError.
     """
 
     def change(file: int) -> int:
         status = os.fstat(file)
-        if status.st_uid == 0 and (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
+        if status.st_uid == former and (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
             os.chown(_path_of(file), *owner)
         return status.st_mode
 
-    if owner[0] != 0 and os.fstat(top).st_uid == 0:
+    if owner[0] not in (0, former) and os.fstat(top).st_uid == former:
         _change_tree(top, change)
 
 

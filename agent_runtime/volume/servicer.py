@@ -15,9 +15,10 @@ from pyswarm.agent_runtime.volume.copies.jobs import CopyJobs
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.exclusion import ContainerExclusion
 from pyswarm.agent_runtime.volume.freeze import VolumeFreezer
+from pyswarm.agent_runtime.volume.merge.merger import FolderMerger
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.v1 import runtime_pb2, volume_jobs_pb2_grpc
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
-from pyswarm.proto.v1 import volume_jobs_pb2_grpc
 
 
 class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
@@ -44,6 +45,15 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
 
     async def InspectPool(self, _request: pb.InspectPoolRequest, _context: Any) -> pb.PoolReport:
         return await self.replication.report() if self._parts.pool_mounts.has_pool() else pb.PoolReport()
+
+    async def MergeFolders(
+        self, request: runtime_pb2.MergeFoldersRequest, _context: Any
+    ) -> runtime_pb2.MergeFoldersResponse:
+        await self._merger.merge(request.container_id, request.since)
+        return runtime_pb2.MergeFoldersResponse()
+
+    async def InspectFolder(self, request: runtime_pb2.FolderQuery, _context: Any) -> runtime_pb2.FolderStatus:
+        return await self._merger.inspect(request)
 
     def ExportVolume(self, request: pb.ExportVolumeRequest, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
         return self._jobs.export(request)
@@ -90,6 +100,10 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
     @cached_property
     def _freezer(self) -> VolumeFreezer:
         return VolumeFreezer(self._parts)
+
+    @cached_property
+    def _merger(self) -> FolderMerger:
+        return FolderMerger(self._parts, self._freezer)
 
     @cached_property
     def _copies(self) -> VolumeCopies:

@@ -191,8 +191,8 @@ class Volumes:
     def exists(self, name: str) -> bool:
         return path_exists(self.root / name)
 
-    def create_seeded(self, name: str, labels: Mapping[str, str], files: int) -> None:
-        """Create a volume with a copy of the directory `files`, unless it exists. Callers take turns for each name.
+    def create_seeded(self, name: str, labels: Mapping[str, str], fill: Callable[[int], object]) -> None:
+        """Create a volume whose directory `fill` has filled, unless it exists. Callers take turns for each name.
 
         After a power failure the volume is complete or absent. Raises FailedPrecondition if it is lost, and OSError.
         """
@@ -205,7 +205,7 @@ class Volumes:
             (temporary / _SEEDED).touch()
             (temporary / DATA).mkdir()
             with directory_descriptor(temporary / DATA) as data:
-                copy_directory(files, "/", data)
+                fill(data)
                 syncfs(data)
             with self._lock:
                 if self.exists(name):

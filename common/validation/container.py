@@ -178,6 +178,13 @@ def _image_problems(mount: Mount) -> Iterator[Problem]:
             )
     elif mount.writable:
         yield Problem(f"the mount at {mount.target} has options of an image mount", "Use type=image.")
+    if mount.merge_image:
+        yield from problems_from(parse_reference, mount.merge_image)
+    if mount.merge_image and not (is_node_local_volume(mount) and "@" in mount.merge_image):
+        yield Problem(
+            f"no image can be merged into the mount at {mount.target}",
+            "Use an image with a digest, and a named volume of the driver local without driver options.",
+        )
     if mount.seed_image and not is_node_local_volume(mount):
         yield Problem(
             f"the mount at {mount.target} cannot be seeded from an image",

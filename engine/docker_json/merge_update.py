@@ -132,6 +132,7 @@ def _consistent_mount(mount: Mount) -> Mount:
         create_subpath=mount.create_subpath and bool(mount.subpath),
         writable=mount.writable and mount.type is MountType.IMAGE and not mount.read_only,
         seed_image=mount.seed_image if is_node_local_volume(mount) else "",
+        merge_image=mount.merge_image if is_node_local_volume(mount) else "",
     )
 
 

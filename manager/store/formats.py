@@ -109,6 +109,7 @@ SINCE: Final[Mapping[str, int]] = {
     "AcmeOrder.dns_value": 4,
     "HostCertificate.challenge_records": 4,
     "TaskStatus.is_checked": 5,
+    "Revision.merge_images_since": 5,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.
@@ -120,6 +121,7 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "EndpointSpec.routes": "a route",
     "FailureAction.RETRY": "the failure action retry, which Kubernetes workloads use,",
     "Mount.exclusive": "an exclusive mount",
+    "Mount.merge_image": "a writable folder of a Compose project",
     "NodeDescription.runtime": "a node that uses Docker Engine",
     "Proxy": "the proxy of routes",
     "ProxySpec.accepts_proxy_protocol": "the PROXY protocol",

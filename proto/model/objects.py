@@ -176,6 +176,8 @@ class Revision(Struct, frozen=True, omit_defaults=True, gc=False, tag="revision"
     task_template: TaskSpec = TaskSpec()
     ports: tuple[PortConfig, ...] = ()
     service_name: str = ""
+    merge_images_since: float = 0.0
+    """When an earlier revision got the same `merge_image`s; 0 if they are new in this one."""
 
 
 class ContainerStatus(Struct, frozen=True, omit_defaults=True, gc=False):

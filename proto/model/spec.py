@@ -111,6 +111,15 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
         bool, SpecField(OPERATOR, since=4, agent="single-node-volumes", label="single-node volumes")
     ] = False
     """The `local` volume has one copy in the cluster: all tasks with such a mount of it run on the same node."""
+    merge_image: Annotated[
+        str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_image", label="merged folders")
+    ] = ""
+    """The pinned image whose files the node merges into the `local` volume, at `subpath`, before a task starts."""
+    merge_path: Annotated[str, SpecField(OPERATOR, since=5, guarded=False)] = ""
+    """The absolute path of the files in a `merge_image` without a manifest: that of a former writable image mount.
+
+    The volume also gets what the replica's last task has written in that mount.
+    """
 
 
 PIPE_PREFIX = "\\\\.\\pipe\\"
@@ -403,7 +412,8 @@ def images_of(task: TaskSpec) -> tuple[str, ...]:
     """Return the distinct images that a task uses: its containers', the main one's first, then its mounts'."""
     if not task.companions and not task.container_spec.mounts:
         return (task.container_spec.image,)
-    return tuple(dict.fromkeys([*container_images_of(task), *filter(None, map(image_of_mount, mounts_of(task)))]))
+    mounted = (image for mount in mounts_of(task) for image in (image_of_mount(mount), mount.merge_image) if image)
+    return tuple(dict.fromkeys([*container_images_of(task), *mounted]))
 
 
 def container_images_of(task: TaskSpec) -> tuple[str, ...]:
@@ -417,12 +427,13 @@ def image_of_mount(mount: Mount) -> str:
 
 
 def map_mount_images(container: ContainerSpec, change: Callable[[str], str]) -> ContainerSpec:
-    """Return the container with `change` applied to the images of its image mounts and volume seeds."""
+    """Return the container with `change` applied to the images of its image mounts, volume seeds and merges."""
 
     def changed(mount: Mount) -> Mount:
         if mount.type is MountType.IMAGE:
             return replace(mount, source=change(mount.source))
-        return replace(mount, seed_image=change(mount.seed_image)) if mount.seed_image else mount
+        seed, merged = (image and change(image) for image in (mount.seed_image, mount.merge_image))
+        return replace(mount, seed_image=seed, merge_image=merged)
 
     return replace(container, mounts=tuple(map(changed, container.mounts)))
 

@@ -16,7 +16,7 @@ from pyswarm.common.specs.image_volumes import declared_volumes
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL
-from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc
+from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc, volume_jobs_pb2_grpc
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
 _SERVICE_LABEL = "pyswarm.service"
@@ -28,6 +28,9 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     operation = pb.NodeStorageQuery.FromString(query)
     if operation.remove_volume:
         return (await _remove_volume(stub, operation)).SerializeToString()
+    if operation.HasField("folder"):
+        status = await volume_jobs_pb2_grpc.VolumeDataStub(runtime).InspectFolder(operation.folder)
+        return pb.NodeStorageAnswer(folder=status).SerializeToString()
     if operation.image:
         config = await stub.GetImageConfig(runtime_pb2.GetImageConfigRequest(reference=operation.image))
         paths = declared_volumes(msgspec.json.decode(config.json))

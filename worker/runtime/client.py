@@ -10,10 +10,11 @@ from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.model.objects import WrittenFiles
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.proto.v1 import runtime_pb2_grpc
+from pyswarm.proto.v1 import runtime_pb2_grpc, volume_jobs_pb2_grpc
 from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult
 
 CREATE_SECONDS = 60.0
+MERGE_SECONDS = 3600.0
 STATS_SECONDS = 5.0
 WRITTEN_FILES_SECONDS = 10.0
 STOP_MARGIN_SECONDS = 30.0
@@ -57,6 +58,10 @@ class RuntimeClient:
             check_runtime_features(required, await self.version())
         request = pb.CreateContainerRequest(id=container_id, config=config)
         return await self.stub.CreateContainer(request, timeout=CREATE_SECONDS)
+
+    async def merge_folders(self, container_id: str, *, since: float) -> None:
+        request = pb.MergeFoldersRequest(container_id=container_id, since=since)
+        await volume_jobs_pb2_grpc.VolumeDataStub(self.channel).MergeFolders(request, timeout=MERGE_SECONDS)
 
     async def start(self, container_id: str) -> pb.Container:
         return await self.stub.StartContainer(pb.ContainerId(id=container_id), timeout=CREATE_SECONDS)

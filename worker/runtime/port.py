@@ -36,6 +36,9 @@ class RuntimePort(Protocol):
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container: ...
 
+    async def merge_folders(self, container_id: str, *, since: float) -> None:
+        """Merge the `merge_image`s of a created container, which its service has had since that time."""
+
     async def start(self, container_id: str) -> pb.Container: ...
 
     async def stop(self, container_id: str, *, grace_seconds: float) -> pb.Container: ...

@@ -46,7 +46,7 @@ def _problems(spec: StandaloneSpec) -> Iterator[Problem]:
         ("drain delays", container.drain_delay_seconds),
         ("generic resources", spec.limits.generic),
         ("task volumes", any(mount.type is MountType.TASK for mount in container.mounts)),
-        ("image mounts and volume seeds", any(map(image_of_mount, container.mounts))),
+        ("image mounts and volume seeds", any(image_of_mount(m) or m.merge_image for m in container.mounts)),
         ("subpaths that are created", any(mount.create_subpath for mount in container.mounts)),
         ("Windows paths and options", has_windows_paths(container) or container.isolation or container.credential_spec),
     ):

@@ -15,12 +15,15 @@ from weakref import WeakValueDictionary
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.mounts.image_mounts import image_overlay
 from pyswarm.agent_runtime.image.store import ImageStore
+from pyswarm.agent_runtime.kernel.copying import copy_directory
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.agent_runtime.volume.merge.files import read_manifest, set_style
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver, origin_of
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.log import get_logger
+from pyswarm.common.specs.folder_manifest import MANIFEST_NAME, author_of, with_author
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import types_pb2 as types
@@ -42,7 +45,7 @@ class VolumeSeeder:
         """Raises InvalidArgument, NotFound for an image that is needed, and FailedPrecondition."""
         for mount in mounts:
             if mount.seed_image:
-                _check_seedable(mount)
+                check_plain_volume(mount)
                 async with self._locks.setdefault(mount.source, asyncio.Lock()):
                     if not self._volumes.exists(mount.source):
                         await self._seed(mount)
@@ -69,12 +72,25 @@ class VolumeSeeder:
         directory = mkdtemp(prefix=".seed-", dir=self._scratch)
         try:
             with closing_descriptor(image_overlay(layers, Path(directory))) as files:
-                self._volumes.create_seeded(mount.source, mount.volume.labels, files)
+                self._volumes.create_seeded(
+                    mount.source, mount.volume.labels, partial(_fill, files, author_of(mount.volume.labels))
+                )
         finally:
             remove_tree(directory)
 
 
-def _check_seedable(mount: types.Mount) -> None:
+def _fill(image: int, author: tuple[int, int], volume: int) -> None:
+    """Copy an image's files. Those of `pyswarm up` come with a manifest, which has their owners."""
+    copy_directory(image, "/", volume)
+    if os.access(MANIFEST_NAME, os.F_OK, dir_fd=volume, follow_symlinks=False):
+        manifest = read_manifest(volume)
+        os.unlink(MANIFEST_NAME, dir_fd=volume)
+        for path, version in manifest.files.items():
+            set_style(volume, path, with_author(version, author))
+
+
+def check_plain_volume(mount: types.Mount) -> None:
+    """Raise InvalidArgument unless the files of an image can be copied into the mount's volume."""
     if mount.type != types.VOLUME or has_cluster_driver(mount) or origin_of(mount.volume).is_mounted:
         raise InvalidArgument(
             f"the mount at {mount.target} cannot be seeded from an image",

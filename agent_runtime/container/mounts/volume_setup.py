@@ -23,6 +23,7 @@ from pyswarm.agent_runtime.volume.origin import VolumeOrigin, has_cluster_driver
 from pyswarm.agent_runtime.volume.ownership import apply_group, apply_owner
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.log import get_logger
+from pyswarm.common.specs.folder_manifest import AUTHOR_LABEL, SOLE_USER_LABEL, author_of
 from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL
 from pyswarm.common.specs.task_directory import FS_GROUP_MARKS
 from pyswarm.common.specs.volume_options import is_bind_volume
@@ -42,7 +43,7 @@ def needs_setup_at_start(config: pb.ContainerConfig) -> bool:
     """Return whether a container's mounts must not be resolved before its start."""
     if config.task_directory:
         return True
-    return any(mount.create_subpath or (config.fs_group and _needs_fs_group(mount)) for mount in config.mounts)
+    return any(m.create_subpath or m.merge_image or (config.fs_group and _needs_fs_group(m)) for m in config.mounts)
 
 
 def set_up_volumes(container_id: str, config: pb.ContainerConfig, host: HostInfo, volumes: Volumes) -> None:
@@ -106,8 +107,8 @@ def writer_of(spec: Spec, rootfs: int, target: str) -> tuple[int, int]:
 
 
 def own_seeded_files(config: pb.ContainerConfig, spec: Spec, rootfs: int, volumes: Volumes) -> None:
-    """Give a seeded volume's files, or an empty volume with OWNER_LABEL, to the first user other than root who mounts
-    them for writing. Raises OSError.
+    """Give root's files in a seeded or merged volume, or an empty volume with OWNER_LABEL, to the first user other than
+    root who mounts them for writing. The author's files go only to a sole user: another may need them. Raises OSError.
 
     The container that created the volume may only read it, or may mount another subpath. `fs_group` takes precedence.
     """
@@ -117,6 +118,7 @@ def own_seeded_files(config: pb.ContainerConfig, spec: Spec, rootfs: int, volume
         asks_for_owner = _asks_for_owner(mount, volumes)
         # `pyswarm up` drops a seed after its first use, and a writer may be added later.
         is_seeded = (bool(mount.seed_image) or asks_for_owner) and volumes.is_seeded(mount.source)
+        is_seeded = is_seeded or bool(mount.merge_image)
         if is_seeded or asks_for_owner:
             with directory_descriptor(volumes.directory(mount.source)) as root:
                 try:
@@ -126,7 +128,18 @@ def own_seeded_files(config: pb.ContainerConfig, spec: Spec, rootfs: int, volume
                     continue
             with closing_descriptor(top):
                 if is_seeded or _is_empty_directory(top):
-                    apply_owner(top, writer_of(spec, rootfs, mount.target))
+                    _give_to_writer(top, mount, spec, rootfs, is_empty=not is_seeded)
+
+
+def _give_to_writer(top: int, mount: types.Mount, spec: Spec, rootfs: int, *, is_empty: bool) -> None:
+    labels, user = mount.volume.labels, spec.process.user
+    if AUTHOR_LABEL in labels and os.fstat(top).st_mode & stat.S_IWOTH:
+        return
+    apply_owner(top, writer_of(spec, rootfs, mount.target))
+    if SOLE_USER_LABEL in labels and is_empty:
+        apply_owner(top, author_of(labels))  # an entrypoint may change to the author's id, as with PUID
+    elif SOLE_USER_LABEL in labels:
+        apply_owner(top, (user.uid, user.gid), former=author_of(labels)[0])
 
 
 def _asks_for_owner(mount: types.Mount, volumes: Volumes) -> bool:

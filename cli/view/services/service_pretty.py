@@ -280,4 +280,5 @@ def _mount(mount: Mount) -> str:
         access = " (writable, discarded with the task)" if mount.writable else " (read-only)"
         notes += f" (subpath {mount.subpath})" * bool(mount.subpath)
     notes += f" (seeded from {mount.seed_image})" * bool(mount.seed_image)
+    notes += f" (merged from {mount.merge_image})" * bool(mount.merge_image)
     return f"{mount.target} from {kind}{source}{access}{notes}"

@@ -231,6 +231,7 @@ def _mount(mount: Mount) -> Json:
             "InMemory": mount.in_memory,
             "Writable": mount.writable,
             "SeedImage": mount.seed_image,
+            "MergeImage": mount.merge_image,
             **{name: without_empty(option) for name, option in options.items()},
         }
     )

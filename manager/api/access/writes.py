@@ -201,7 +201,8 @@ class PlanCheck:
 
     def _is_revision_of_written_service(self, revision: Revision) -> bool:
         service = self._written_services.get(revision.service_id)
-        return service is not None and replace(revision, created_at=0.0, updated_at=0.0) == revision_for(service)
+        written = replace(revision, created_at=0.0, updated_at=0.0)
+        return service is not None and written == revision_for(self._snapshot, service)
 
     def _is_scale_of_written_service(self, scale: Scale) -> bool:
         """Whoever may write a service may scale it, and that write is checked by its own rule."""

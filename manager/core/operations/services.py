@@ -95,7 +95,7 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
 
 
 def created_service(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
-    return (Create(service), Create(revision_for(service)), *scale_changes(snapshot, service))
+    return (Create(service), Create(revision_for(snapshot, service)), *scale_changes(snapshot, service))
 
 
 def update_service(
@@ -283,7 +283,7 @@ def changed_service(
         runs=() if runs_again else service.runs,
         cron=service.cron if keeps_schedule else CronStatus(forced=_last_force_update(service)),
     )
-    revisions = (Create(revision_for(changed)),) if affects_tasks else ()
+    revisions = (Create(revision_for(snapshot, changed)),) if affects_tasks else ()
     return (Update(changed), *revisions, *scale_changes(snapshot, changed))
 
 

@@ -8,11 +8,11 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from pyswarm.common.specs.image_mounts import service_without_seeds
+from pyswarm.common.specs.image_mounts import service_without_seeds, with_converted_copies
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import OutOfSequence
 from pyswarm.proto.model.objects import Deployment, Stack
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, containers_of
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, containers_of, mounts_of
 from pyswarm.proto.model.states import UpdateState
 
 _ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
@@ -66,7 +66,8 @@ def after_deploy(
 def with_running_versions(snapshot: Snapshot, record: Stack) -> Stack:
     """Correct the rollback target of a new deployment for services that were rolled back from the one it replaces.
 
-    That happens if an update fails after its `up` has exited. `snapshot` is from before the new deployment.
+    That happens if an update fails after its `up` has exited. A private copy of a folder that has since become a volume
+    stays one too, or a rollback would hide its data. `snapshot` is from before the new deployment.
     """
     stack = snapshot.stack(record.id)
     if stack is None or record.deploys == stack.deploys:
@@ -75,8 +76,10 @@ def with_running_versions(snapshot: Snapshot, record: Stack) -> Stack:
 
     def running_version(spec: ServiceSpec) -> ServiceSpec:
         service = snapshot.service_by_name(spec.name)
-        if service is None or service.update_status.state not in _ROLLBACK_STATES or spec.name not in older:
+        if service is None:
             return spec
+        if service.update_status.state not in _ROLLBACK_STATES or spec.name not in older:
+            return with_converted_copies(spec, mounts_of(service.spec.task_template))
         is_older = _containers(service.spec) == _containers(older[spec.name]) != _containers(spec)
         return older[spec.name] if is_older else spec
 

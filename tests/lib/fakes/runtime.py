@@ -119,6 +119,9 @@ class FakeRuntime:
         self.executed.append(tuple(args))
         return self.exec_answer
 
+    async def merge_folders(self, container_id: str, *, since: float) -> None:
+        self._called("merge_folders")
+
     async def written_files(self, task_id: str) -> WrittenFiles:
         self._called("written_files")
         return self.written.get(task_id, WrittenFiles())

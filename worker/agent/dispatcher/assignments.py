@@ -138,6 +138,7 @@ def _parse_task(update: pb.TaskAssignment) -> AcceptedTask:
         ports=tuple(from_message(port, PortConfig) for port in update.ports),
         service_name=update.service_name,
         status=task.status,
+        merge_images_since=update.merge_images_since,
     )
 
 

@@ -248,6 +248,7 @@ class TaskController:
             case Step.START:
                 if not self._acquire_mounts():
                     return False
+                await self._merge_folders()
                 await self._start(checks)
             case Step.RUN:
                 await self._listeners.begin(group)
@@ -316,9 +317,18 @@ class TaskController:
             self._record_state(self._record.state, self.status.message, reason)
         return not reason
 
+    async def _merge_folders(self) -> None:
+        """This is not a part of preparing, because the task that this one replaces may run until its start."""
+        accepted = self._record.accepted
+        for member in members_of(accepted) if self._record.state < TaskState.STARTING else ():
+            if any(mount.merge_image for mount in member.spec.mounts):
+                self._wait.begin("merging the project's files into its volumes")
+                await self._context.runtime.merge_folders(member.id, since=accepted.merge_images_since)
+
     async def _start_companion(self, companions: Companions, index: int) -> bool:
         if not self._acquire_mounts():
             return False
+        await self._merge_folders()
         if self._record.state < TaskState.STARTING:
             self._record_state(TaskState.STARTING, "starting")
         if self._record.state is TaskState.STARTING:

@@ -47,6 +47,7 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     """The task runs but failed its readiness check: it gets no connections, even after a restart of the agent."""
     boot: str = ""
     """For a task with companions or on-failure restarts: identifies the boot in which the task was prepared."""
+    merge_images_since: float = 0.0
 
 
 class _Line(Struct, frozen=True, omit_defaults=True):

@@ -17,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.specs.image_mounts import merges_of
 from pyswarm.common.specs.privileges import denial_reason, privileges_of, remedy_for
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.template.placeholders import render_placeholders
@@ -90,8 +91,8 @@ class ImageResource(TaskResource):
                 if reference not in pulled:
                     with with_companion_in_errors(member, suffix=True):
                         pulled[reference] = await self._pull(reference, prepared)
-        for reference in self._needed_seeds(task):
-            await self._pull(reference, prepared, is_seed=True)
+        for reference in (*self._needed_seeds(task), *merges_of(task.spec).values()):
+            await self._pull(reference, prepared, is_copied=True)
         return replace(
             prepared,
             images={member.id: pulled[member.spec.image] for member in members_of(task)},
@@ -106,12 +107,12 @@ class ImageResource(TaskResource):
         seeds = [(render_placeholders(mount.source, values), mount.seed_image) for mount in mounts]
         return sorted({image for name, image in seeds if is_volume_name(name) and not self._context.has_volume(name)})
 
-    async def _pull(self, reference: str, prepared: Prepared, *, is_seed: bool = False) -> PulledImage:
+    async def _pull(self, reference: str, prepared: Prepared, *, is_copied: bool = False) -> PulledImage:
         prepared.report_wait(self._context.images.status(reference).reason)
         try:
-            # A seed is copied only once, so no other image with its tag may stand in for it.
+            # Files that are copied into a volume stay there, so no other image with this tag may stand in.
             return await (
-                self._context.images.fetch(reference) if is_seed else self._context.images.for_task(reference)
+                self._context.images.fetch(reference) if is_copied else self._context.images.for_task(reference)
             )
         except (NotFound, PermissionDenied) as error:
             # Scripts look for Docker's wording in `service ps`.

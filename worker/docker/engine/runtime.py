@@ -232,6 +232,9 @@ class EngineRuntime:
         self._own.health[container_id] = container.health
         return container
 
+    async def merge_folders(self, container_id: str, *, since: float) -> None:  # noqa: ARG002
+        raise AssertionError(f"an Engine node gets no task with a merged folder, but got {container_id}")
+
     async def written_files(self, task_id: str) -> WrittenFiles:  # noqa: ARG002
         return WrittenFiles()  # an Engine node gets no task with an image mount
 

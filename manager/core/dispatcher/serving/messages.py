@@ -10,6 +10,7 @@ from typing import Any, Final
 from google.protobuf.message import Message
 from msgspec import Struct
 
+from pyswarm.common.specs.image_mounts import merges_of
 from pyswarm.common.template.placeholders import with_newer_field_checks
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask, AssignmentDiff
@@ -76,6 +77,9 @@ class EncodedSpecs:
                 spec=to_message(revision.task_template, types_pb2.TaskSpec),
                 ports=[to_message(port, types_pb2.PortConfig) for port in revision.ports],
                 service_name=revision.service_name,
+                merge_images_since=(revision.merge_images_since or revision.created_at)
+                if merges_of(revision.task_template)
+                else 0.0,
             )
         return encoded
 

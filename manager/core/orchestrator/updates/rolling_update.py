@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.mount_claims import has_exclusive_mount
 from pyswarm.common.rules.served_ports import lost_port_problem
 from pyswarm.common.rules.task_waits import current_update_config, is_retrying
+from pyswarm.common.specs.image_mounts import merges_of
 from pyswarm.manager.core.allocator.network_usage import networks_of
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
@@ -332,12 +333,17 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
     )
     expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
     _, *others = checked(hooks, snapshot, (Update(rolled_back), *restored, *proxy_network))
-    extra = (Create(revision_for(rolled_back)), *scale_changes(snapshot, rolled_back), *others, *expected)
+    extra = (Create(revision_for(snapshot, rolled_back)), *scale_changes(snapshot, rolled_back), *others, *expected)
     return UpdateStep(rolled_back, extra=extra, why=f"rolling back: {why}")
 
 
-def revision_for(service: Service) -> Revision:
-    """Return the revision that the tasks of the service's current spec version refer to."""
+def revision_for(snapshot: Snapshot, service: Service) -> Revision:
+    """Return the revision that the tasks of the service's new spec version refer to."""
+    previous, merges = (
+        snapshot.revision(revision_id(service.id, service.spec_version - 1)),
+        merges_of(service.spec.task_template),
+    )
+    is_inherited = previous is not None and bool(merges) and merges == merges_of(previous.task_template)
     return Revision(
         id=revision_id(service.id, service.spec_version),
         service_id=service.id,
@@ -345,6 +351,7 @@ def revision_for(service: Service) -> Revision:
         task_template=service.spec.task_template,
         ports=service.ports,
         service_name=service.spec.name,
+        merge_images_since=previous.merge_images_since or previous.created_at if previous and is_inherited else 0.0,
     )
 
 

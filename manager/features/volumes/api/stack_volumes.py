@@ -23,11 +23,11 @@ from pyswarm.manager.features.volumes import stack_volumes as rules
 from pyswarm.manager.features.volumes.stack_volumes import stack_volumes
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.v1 import node_storage_pb2 as pb
-from pyswarm.proto.v1 import node_storage_pb2_grpc
+from pyswarm.proto.v1 import node_storage_pb2_grpc, runtime_pb2
 
 log = get_logger(__name__)
 
@@ -91,6 +91,25 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
                 remedy=f"Upgrade the node, or run `pyswarm volume rm {name}` there.",
             )
         return answer
+
+    async def QueryFolder(self, request: pb.QueryFolderRequest, context: Any) -> runtime_pb2.FolderStatus:
+        query, rights = request.query, caller_rights()
+        check_stack_request(rights, request.stack)
+        snapshot = await self._read()
+        volumes = await asyncio.to_thread(stack_volumes, snapshot, request.stack)
+        volume = next((v for v in volumes if (v.name, v.node_id) == (query.volume, request.node_id)), None)
+        if volume is None:
+            raise NotFound(f"stack {request.stack} has no such volume on that node", remedy="Run the command again.")
+        # Whoever may delete a volume may learn whether a file in it has a given content.
+        authorize(rights, snapshot, rules.forget_volume(snapshot, volume.name, volume.node_id).changes)
+        if volume.is_node_lost:
+            raise FailedPrecondition(f"its node {volume.node_name} is down", remedy="Try again when it is back.")
+        if query.prefer_local or query.prefer_cluster or query.forgets_order:
+            await self._recorder.record("volume.merge", shorten(f"{volume.node_name}/{volume.name}"))
+        answer = await self._ask(volume.node_id, pb.NodeStorageQuery(folder=query))
+        if not answer.HasField("folder"):
+            raise FailedPrecondition(f"the agent of node {volume.node_name} is too old", remedy="Upgrade the node.")
+        return answer.folder
 
     async def GetImageVolumes(self, request: pb.GetImageVolumesRequest, context: Any) -> pb.GetImageVolumesResponse:
         snapshot = await self._read()

@@ -154,7 +154,12 @@ NEED_TASKS = {"NodeStorage.GetNodeStorage", "Relay.Authorize", "Relay.ListProces
 NEED_IMAGES = {"ClusterImages.RemoveClusterImage", "Relay.LocateImageForClient", "Relay.StoreImagesForClient"}
 """tests/e2e/projects/remote_builds.py calls them in and out of a scope."""
 
-NEED_VOLUMES = {"Volumes.ListManagedVolumes", "StackVolumes.ListStackVolumes", "StackVolumes.RemoveStackVolume"}
+NEED_VOLUMES = {
+    "Volumes.ListManagedVolumes",
+    "StackVolumes.ListStackVolumes",
+    "StackVolumes.RemoveStackVolume",
+    "StackVolumes.QueryFolder",
+}
 """tests/manager/features/volumes/test_volumes_api.py and tests/e2e/projects/data.py call them in and out of a scope."""
 
 NEED_BACKUPS = {

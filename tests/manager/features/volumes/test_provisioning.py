@@ -164,7 +164,7 @@ def test_an_automatic_rollback_keeps_a_converted_volume(name: str) -> None:
     world.run(mounting(replace(LOCAL, source=name)))
     world.run(mounting(cluster(name, "/elsewhere")))
     rolled_back = start_rollback(world.snapshot, world.service("db"), now=world.clock.now(), why="").service
-    world.apply([Update(rolled_back), Create(revision_for(rolled_back))])
+    world.apply([Update(rolled_back), Create(revision_for(world.snapshot, rolled_back))])
     world.settle()
     assert rolled_back.spec.task_template.container_spec.mounts == (cluster(name, LOCAL.target),)
     assert [task.spec_version for task in world.running("db")] == [rolled_back.spec_version]
@@ -175,7 +175,7 @@ def test_a_task_never_returns_to_the_outdated_directory() -> None:
     world.run(mounting(LOCAL))
     world.run(mounting(cluster()))
     rolled_back = replace(world.service("db"), spec=mounting(LOCAL), spec_version=3)
-    world.apply([Update(rolled_back), Create(revision_for(rolled_back))])
+    world.apply([Update(rolled_back), Create(revision_for(world.snapshot, rolled_back))])
     world.settle()
     assert "is a cluster volume now" in world.wait_reason("db")
 

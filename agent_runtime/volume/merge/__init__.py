@@ -1,0 +1,5 @@
+"""Bring the files of a project's folder up to date in its volume, and keep what programs have written there.
+
+`plan.py` decides, `files.py` reads and changes the volume, `folder.py` makes that repeatable, and `merger.py` serves
+the agent. docs/decisions/232-merged-folders.md has the reasons.
+"""

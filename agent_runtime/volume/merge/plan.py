@@ -1,0 +1,230 @@
+"""Decide a three-way merge between the last deploy's files, this deploy's, and the volume's (pure).
+
+Paths are relative to the volume. Only the paths that the author has changed are considered, so whatever else a program
+has written is never read.
+"""
+
+import stat
+from collections.abc import Callable, Iterator, Mapping
+from enum import Enum, auto
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.specs.folder_manifest import AUTHOR, FileVersion, Origin
+
+Files = Mapping[bytes, FileVersion]
+
+
+class Observed(NamedTuple):
+    """A file in the volume. Its `version` has no digest if its size already shows that it has changed."""
+
+    version: FileVersion
+    is_database: bool = False
+
+
+Observe = Callable[[bytes], Observed | None]
+
+
+class Deploy(Struct, frozen=True):
+    """The image of a mount, and the time since which its service has had that image."""
+
+    image: str
+    since: float
+
+
+class MergeState(Struct, frozen=True, omit_defaults=True):
+    """What a volume records of its merges.
+
+    `files` are the author's, as last deployed. `pending` are the changes of a merge that has begun, of which any may
+    have been made. `deploys` are by the mounts' subpaths. `program_wins` are the user's choices for conflicts, and
+    `carried_over` the containers whose private copies the volume has taken over.
+    """
+
+    files: Files = {}
+    pending: Mapping[bytes, FileVersion | None] = {}
+    deploys: Mapping[bytes, Deploy] = {}
+    program_wins: Mapping[bytes, bool] = {}
+    carried_over: tuple[str, ...] = ()
+
+
+class Conflict(Enum):
+    UNDECIDED = auto()
+    """The author's version wins, unless the user chooses otherwise first."""
+    AUTHOR_WINS = auto()
+    PROGRAM_WINS = auto()
+    DATABASE = auto()
+    """The volume's version stays, whatever the user chooses."""
+
+
+class MergePlan(Struct, frozen=True):
+    """`writes` come parents first, and `removals` children first. `restyled` only get another owner or mode.
+
+    `overwritten` are the program's versions that are lost unless they are kept first.
+    """
+
+    writes: Files
+    removals: tuple[bytes, ...]
+    restyled: Files
+    overwritten: tuple[bytes, ...]
+    conflicts: Mapping[bytes, Conflict]
+
+
+def is_within(path: bytes, top: bytes) -> bool:
+    return not top or path == top or path.startswith(top + b"/")
+
+
+def is_superseded(state: MergeState, top: bytes, deploy: Deploy) -> bool:
+    """Whether a later deploy has brought these files. A service that was left out of it may still restart."""
+    return any(other.since > deploy.since and is_within(top, path) for path, other in state.deploys.items())
+
+
+def updated_files(state: MergeState, top: bytes, files: Files, since: float) -> dict[bytes, FileVersion]:
+    """Return the author's files once those of the mount at `top` are `files`."""
+    later = [path for path, other in state.deploys.items() if other.since > since and is_within(path, top)]
+
+    def is_replaced(path: bytes) -> bool:
+        return is_within(path, top) and not (later and any(is_within(path, inner) for inner in later))
+
+    result = {path: old for path, old in state.files.items() if old.origin is Origin.UNTRACKED or not is_replaced(path)}
+    if top in state.files:
+        result[top] = state.files[top]  # the mounted path stays, also if the project lacks it
+    for path, version in files.items():
+        if is_replaced(path := b"/".join(filter(None, (top, path)))):
+            result[path] = version
+    # An untracked file has no place in a directory that has become a file.
+    untracked = (path for path, version in result.items() if version.origin is Origin.UNTRACKED)
+    for path in [p for p in untracked if any(a in result and not result[a].is_directory for a in _ancestors_of(p))]:
+        del result[path]
+    return result
+
+
+def with_deploy(state: MergeState, top: bytes, deploy: Deploy | None) -> MergeState:
+    """Record the deploy of the mount at `top`, which covers the earlier ones inside it. None means "unfinished"."""
+    deploys = {
+        path: other
+        for path, other in state.deploys.items()
+        if path != top and (deploy is None or other.since >= deploy.since or not is_within(path, top))
+    }
+    return replace(state, deploys=deploys if deploy is None else {**deploys, top: deploy})
+
+
+def settled(state: MergeState, observe: Observe) -> MergeState:
+    """Return the state with those changes of an interrupted merge that were made. They are not a program's."""
+    files = dict(state.files)
+    for path, version in state.pending.items():
+        observed = observe(path)
+        old = files.get(path)
+        # Replacing a file by a directory, or the reverse, takes two steps.
+        is_half_done = observed is None and old and version and old.is_directory != version.is_directory
+        if not is_half_done and not _has_content(observed, version):
+            continue
+        if version is None or observed is None:
+            files.pop(path, None)
+        elif not _is_same_content(old, version) or _has_style(observed.version, version):
+            files[path] = version
+    return replace(state, files=files, pending={})
+
+
+def changed_paths(old: Files, new: Files) -> list[bytes]:
+    """Return the paths that the author has added, changed or deleted, parents first."""
+    return sorted(path for path in old.keys() | new.keys() if old.get(path) != new.get(path))
+
+
+def plan_merge(old: Files, new: Files, observe: Observe, program_wins: Mapping[bytes, bool]) -> MergePlan:
+    planner = _Planner(old, new, observe, program_wins)
+    for path in changed_paths(old, new):
+        planner.merge(path)
+    removals, overwritten = tuple(reversed(planner.removals)), tuple(planner.overwritten)
+    return MergePlan(planner.writes, removals, planner.restyled, overwritten, planner.conflicts)
+
+
+class _Planner:
+    def __init__(self, old: Files, new: Files, observe: Observe, program_wins: Mapping[bytes, bool]) -> None:
+        self._old = old
+        self._new = new
+        self._observe = observe
+        self._program_wins = program_wins
+        self._usable_directories: dict[bytes, bool] = {}
+        self.writes: dict[bytes, FileVersion] = {}
+        self.removals: list[bytes] = []
+        self.restyled: dict[bytes, FileVersion] = {}
+        self.overwritten: list[bytes] = []
+        self.conflicts: dict[bytes, Conflict] = {}
+
+    def merge(self, path: bytes) -> None:
+        old, new, observed = self._old.get(path), self._new.get(path), self._observe(path)
+        if new is None:
+            assert old is not None
+            self._remove(path, old, observed)
+        elif _is_same_content(old, new) or _has_content(observed, new):
+            if observed is not None and _needs_style(observed.version, old, new):
+                self.restyled[path] = new
+        elif self._provide_directory(path.rpartition(b"/")[0]) and self._may_replace(path, old, observed):
+            self.writes[path] = new
+
+    def _remove(self, path: bytes, old: FileVersion, observed: Observed | None) -> None:
+        if observed is None or observed.is_database or (old.is_directory and not observed.version.is_directory):
+            return
+        if self._may_replace(path, old, observed):
+            self.removals.append(path)
+
+    def _provide_directory(self, path: bytes) -> bool:
+        """Return whether the directory will exist. The program may have deleted it, or replaced it by a link."""
+        if not path or path in self.writes:
+            return True
+        if path not in self._usable_directories:
+            observed = self._observe(path)
+            is_usable = observed is not None and observed.version.is_directory
+            if not is_usable and self._provide_directory(path.rpartition(b"/")[0]):
+                is_usable = path not in self.conflicts and self._may_replace(path, None, observed)
+                if is_usable:
+                    self.writes[path] = self._new.get(path, FileVersion(stat.S_IFDIR | 0o755))
+            self._usable_directories[path] = is_usable
+        return self._usable_directories[path]
+
+    def _may_replace(self, path: bytes, old: FileVersion | None, observed: Observed | None) -> bool:
+        if observed is not None and observed.is_database:
+            # Its writes may all be in its journal, and the journal does not fit another file.
+            self.conflicts[path] = Conflict.DATABASE
+            return False
+        if _has_content(observed, old):
+            return True
+        choices = {None: Conflict.UNDECIDED, False: Conflict.AUTHOR_WINS, True: Conflict.PROGRAM_WINS}
+        self.conflicts[path] = choices[self._program_wins.get(path)]
+        if self.conflicts[path] is Conflict.PROGRAM_WINS:
+            return False
+        self.overwritten += [path] if observed is not None else []
+        return True
+
+
+def _ancestors_of(path: bytes) -> Iterator[bytes]:
+    while path := path.rpartition(b"/")[0]:
+        yield path
+
+
+def _has_content(observed: Observed | None, version: FileVersion | None) -> bool:
+    return _is_same_content(observed and observed.version, version)
+
+
+def _is_same_content(first: FileVersion | None, second: FileVersion | None) -> bool:
+    """Owners and modes do not count: many entrypoints run `chown -R`."""
+    if first is None or second is None:
+        return first is second
+    is_same_type = stat.S_IFMT(first.mode) == stat.S_IFMT(second.mode)
+    return is_same_type and (first.size_bytes, first.digest) == (second.size_bytes, second.digest)
+
+
+def _has_style(actual: FileVersion, version: FileVersion) -> bool:
+    return actual.mode == version.mode and version.uid in (AUTHOR, actual.uid) and version.gid in (AUTHOR, actual.gid)
+
+
+def _needs_style(actual: FileVersion, old: FileVersion | None, new: FileVersion) -> bool:
+    if stat.S_IFMT(actual.mode) != stat.S_IFMT(new.mode):
+        return False
+    if old is not None:
+        return (old.mode, old.uid, old.gid) != (new.mode, new.uid, new.gid)
+    # The path was there first. It keeps what its program has chosen, unless the author has clearly chosen too.
+    is_default = (stat.S_IMODE(actual.mode), actual.uid, actual.gid) == (0o755, 0, 0)
+    return is_default or new.uid not in (AUTHOR, 0) or bool(new.mode & stat.S_IWOTH)
