@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import io
 import os
 import stat
 import sys
@@ -35,12 +36,15 @@ StartCall = Callable[[AsyncIterator[pb.BuildInput]], AsyncIterable[pb.BuildOutpu
 class Directory:
     """A build context; `ignored` are the patterns of its ignore file.
 
-    `listing` returns the entries that match some patterns. Without it, they are read from the disk.
+    `listing` returns the entries that match some patterns. Without it, they are read from the disk, and
+    `selects` may leave paths out. `generated` has the contents of listed files that are not on the disk.
     """
 
     path: Path
     ignored: Sequence[str] = ()
     listing: Callable[[Sequence[str]], Sequence[pb.ContextEntry]] | None = None
+    selects: Callable[[str], bool] | None = None
+    generated: Mapping[bytes, bytes] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -197,8 +201,8 @@ async def _send_files(
         )
     for number in (await follow_ups.get()).contents.entries:
         path, expected = directory.path / os.fsdecode(entries[number].path), entries[number].sha256
-        digest = hashlib.sha256()
-        with open_context_file(path) as file:
+        digest, content = hashlib.sha256(), directory.generated.get(entries[number].path)
+        with open_context_file(path) if content is None else io.BytesIO(content) as file:
             while data := file.read(CHUNK_BYTES):
                 if expected:
                     digest.update(data)
@@ -216,7 +220,7 @@ def open_context_file(path: Path | str) -> BinaryIO:
 def list_entries(directory: Directory, only: Sequence[str]) -> Iterator[pb.ContextEntry]:
     """Yield the entries that are not ignored and match `only`, parents first. Raises OSError, InvalidArgument."""
     top, is_windows = str(directory.path), sys.platform == "win32"
-    for path in walk(partial(_children, top), without=directory.ignored, only=only):
+    for path in walk(partial(_children, top, directory.selects), without=directory.ignored, only=only):
         info = os.lstat(f"{top}/{path}")
         link = os.readlink(f"{top}/{path}") if stat.S_ISLNK(info.st_mode) else ""
         yield pb.ContextEntry(
@@ -230,9 +234,10 @@ def list_entries(directory: Directory, only: Sequence[str]) -> Iterator[pb.Conte
         )
 
 
-def _children(top: str, directory: str) -> list[tuple[str, bool]]:
+def _children(top: str, selects: Callable[[str], bool] | None, directory: str) -> list[tuple[str, bool]]:
     with os.scandir(f"{top}/{directory}") as entries:
-        return sorted((entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries)
+        selected = (e for e in entries if selects is None or selects(f"{directory}/{e.name}" if directory else e.name))
+        return sorted((entry.name, entry.is_dir(follow_symlinks=False)) for entry in selected)
 
 
 async def _relay_agent(agent: Agent, follow_ups: asyncio.Queue[pb.SessionQuery], send: Callable[..., Any]) -> None:

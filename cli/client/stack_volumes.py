@@ -10,6 +10,7 @@ from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.errors import NoLeader, SwarmError, Unreachable
 from pyswarm.proto.v1 import node_storage_pb2 as pb
+from pyswarm.proto.v1 import runtime_pb2
 
 STOP_TIMEOUT_SECONDS: Final = 120.0
 """How long a removal waits, for all volumes together, until the tasks that used them are gone."""
@@ -84,6 +85,17 @@ async def _remove(
             problem = f"tasks on node {volume.node_name} still use it"
             return VolumeRemoval(volume, f"{problem}. Repeat the command when they have stopped.")
         await asyncio.sleep(_POLL_SECONDS)
+
+
+async def query_folder(
+    client: ControlClient, stack: str, volume: StackVolume, **query: Any
+) -> runtime_pb2.FolderStatus:
+    """Ask a volume's node about its merges. `query` has the other fields of `FolderQuery`. Raises SwarmError."""
+    folder = runtime_pb2.FolderQuery(volume=volume.name, **query)
+    request = pb.QueryFolderRequest(stack=stack, node_id=volume.node_id, query=folder)
+    with requiring_upgraded_managers(_OLDER_MANAGER):
+        status: runtime_pb2.FolderStatus = await _stub(client).QueryFolder(request, timeout=QUERY_TIMEOUT_SECONDS)
+    return status
 
 
 async def image_volumes_on_nodes(client: ControlClient, image: str, services: Sequence[str]) -> list[str] | None:

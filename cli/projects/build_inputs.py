@@ -21,10 +21,12 @@ from pyswarm.cli.flags.build import directory_of
 from pyswarm.cli.projects.builds import ImageBuild, normalized_image
 from pyswarm.cli.projects.dockerfile_reads import EVERYTHING, covers, predict_reads
 from pyswarm.cli.projects.file_hashes import add_hashes
+from pyswarm.cli.projects.folder_listing import FolderListing, encode_manifest
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.patterns import matches_at_or_below, walk
 from pyswarm.common.dockerfile.urls import without_login
+from pyswarm.common.specs.folder_manifest import MANIFEST_NAME, FileVersion
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import build_pb2 as pb
 
@@ -56,6 +58,7 @@ class Recipe:
 class Inputs:
     digest: str
     directories: Mapping[str, Directory]
+    manifest: bytes = b""
 
 
 def read_recipe(build: ImageBuild) -> Recipe:
@@ -102,6 +105,8 @@ def read_inputs(recipe: Recipe, addresses: Mapping[str, str], *, whole_context: 
     Raises SwarmError, OSError.
     """
     build = recipe.build
+    if build.folder is not None and isinstance(build.context, Path):
+        return _read_folder(build.context, build.folder)
     directories, file_digests = {}, {}
     for name, path in {"": build.context, **build.named_contexts}.items():
         if isinstance(path, Path):
@@ -120,6 +125,17 @@ def read_inputs(recipe: Recipe, addresses: Mapping[str, str], *, whole_context: 
     )
     digest = hashlib.sha256(msgspec.json.encode(description, order="deterministic")).hexdigest()
     return Inputs((WHOLE_CONTEXT if whole_context else USED_FILES) + digest, directories)
+
+
+def _read_folder(context: Path, folder: FolderListing) -> Inputs:
+    selected = Directory(context, selects=lambda path: folder.origin_of(path) is not None)
+    entries = [entry for entry in list_entries(selected, EVERYTHING) if FileVersion(entry.mode).is_mergeable]
+    add_hashes(context, entries)
+    manifest, name = encode_manifest(context, folder, entries), MANIFEST_NAME.encode()
+    digest = hashlib.sha256(manifest)
+    entries.append(pb.ContextEntry(path=name, mode=stat.S_IFREG | 0o600, size=len(manifest), sha256=digest.digest()))
+    directory = Directory(context, listing=lambda _: entries, generated={name: manifest})
+    return Inputs(USED_FILES + digest.hexdigest(), {"": directory}, manifest)
 
 
 def _main_directory(recipe: Recipe, path: Path) -> Directory:

@@ -19,6 +19,7 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import KnownKeys
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.reader import Section, did_you_mean
+from pyswarm.cli.projects.folder_listing import FolderListing
 from pyswarm.common.dockerfile.flags import extra_host
 from pyswarm.common.dockerfile.urls import IMAGE, is_web_address, repository_of, without_login
 from pyswarm.common.values.image_reference import parse_reference
@@ -68,8 +69,9 @@ class ImageBuild(Struct, frozen=True, kw_only=True):
     A context is a directory or a URL. A named context may also be `docker-image://IMAGE`, or `service:` and the `name`
     of another build. `dockerfile` is relative to the context; `dockerfile_text` replaces it.
 
-    `ignored` are patterns that replace those of `.dockerignore`. `aliases` are the normalized names under which Compose
-    would tag the image; other Dockerfiles may use them. `environment` supplies secrets and the SSH agent.
+    `ignored` are patterns that replace those of `.dockerignore`. With `folder`, the context has only those files, and
+    their manifest. `aliases` are the normalized names under which Compose would tag the image; other Dockerfiles may
+    use them. `environment` supplies secrets and the SSH agent.
     """
 
     name: str
@@ -78,6 +80,7 @@ class ImageBuild(Struct, frozen=True, kw_only=True):
     dockerfile: str = ""
     dockerfile_text: str | None = None
     ignored: tuple[str, ...] | None = None
+    folder: FolderListing | None = None
     named_contexts: Mapping[str, Path | str] = {}
     arguments: Mapping[str, str] = {}
     target: str = ""

@@ -50,6 +50,7 @@ class ImageStatus:
     inputs_digest: str
     reference: str
     is_forced: bool = False
+    manifest: bytes = b""
 
     @property
     def build(self) -> ImageBuild:
@@ -92,12 +93,13 @@ def match_images(
         }
         addresses = _addresses(bases[name], {other: status.reference for other, status in statuses.items()})
         with _errors_located(build):
-            digest = read_inputs(recipe, addresses).digest
+            inputs = read_inputs(recipe, addresses)
+            digest = inputs.digest
             if digest not in candidates and any(other.startswith(WHOLE_CONTEXT) for other in candidates):
                 digest = read_inputs(recipe, addresses, whole_context=True).digest
         is_forced = build.always_builds or (rebuild and not _only_copies_files(recipe))
         reference = "" if is_forced else candidates.get(digest, "")
-        statuses[name] = ImageStatus(recipe, bases[name], digest, reference, is_forced)
+        statuses[name] = ImageStatus(recipe, bases[name], digest, reference, is_forced, inputs.manifest)
     return statuses
 
 

@@ -12,7 +12,7 @@ from pyswarm.cli.projects.builds import ImageBuild, with_builds
 from pyswarm.cli.projects.external_volumes import with_volume_labels
 from pyswarm.cli.projects.loading import parse_project
 from pyswarm.cli.projects.mounts import DeployedMounts, MountPlan, inspect_sources, plan_mounts
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, map_containers, mounts_of
 from pyswarm.proto.model.states import MountType
 
 
@@ -31,20 +31,23 @@ def translate_project(project: Project, deployed: DeployedMounts, *, start_empty
     Raises InvalidStackFile, InvalidArgument, OSError.
     """
     project, builds = with_builds(project)
-    mounts = plan_mounts(project, inspect_sources(project), deployed, start_empty=start_empty)
+    mounts = plan_mounts(project, inspect_sources(project, deployed.mergeable), deployed, start_empty=start_empty)
     stack = parse_project(with_compose_networking(with_volume_labels(mounts.project)))
-    return Translation(replace(stack, services=with_shared_seeds(stack.services)), builds, mounts)
+    return Translation(replace(stack, services=with_volume_images(stack.services, mounts)), builds, mounts)
 
 
-def with_shared_seeds(specs: Sequence[ServiceSpec]) -> tuple[ServiceSpec, ...]:
-    """Give a volume's seed to all its mounts: whichever task starts first creates the volume."""
+def with_volume_images(specs: Sequence[ServiceSpec], plan: MountPlan) -> tuple[ServiceSpec, ...]:
+    """Add the images to merge, and give a volume's seed to all its mounts: whichever task starts first creates it."""
     seeds = {m.source: m.seed_image for spec in specs for m in mounts_of(spec.task_template) if m.seed_image}
 
+    def filled(mount: Mount) -> Mount:
+        merge = plan.merges.get((mount.source, mount.subpath))
+        seed = mount.seed_image or seeds.get(mount.source, "")
+        return replace(mount, seed_image=seed, merge_image=merge.image if merge else "")
+
     def seeded(container: ContainerSpec) -> ContainerSpec:
-        mounts = (
-            replace(m, seed_image=m.seed_image or seeds.get(m.source, "")) if m.type is MountType.VOLUME else m
-            for m in container.mounts
+        return replace(
+            container, mounts=tuple(filled(m) if m.type is MountType.VOLUME else m for m in container.mounts)
         )
-        return replace(container, mounts=tuple(mounts))
 
     return tuple(replace(spec, task_template=map_containers(spec.task_template, seeded)) for spec in specs)

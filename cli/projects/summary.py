@@ -143,4 +143,5 @@ def _mount_layout(spec: ServiceSpec) -> list[tuple[str, str]]:
 
 
 def _shipped_images(spec: ServiceSpec) -> list[str]:
-    return [mount.source for mount in mounts_of(spec.task_template) if mount.type is MountType.IMAGE]
+    mounts = mounts_of(spec.task_template)
+    return [mount.source if mount.type is MountType.IMAGE else mount.merge_image for mount in mounts]

@@ -11,6 +11,10 @@ from pyswarm.common.printable import escape_line
 
 _VERBS: Final = {"created": "create", "updated": "update", "removed": "remove", "converted": "convert", "kept": "keep"}
 _ITEMS_SHOWN_MAX: Final = 5
+_PRICE_OF_MERGING: Final = (
+    "A writable folder keeps its services on one node, and they stop before they are updated. "
+    "To avoid that, add `:ro`, or `x-pyswarm: files` if writes may be discarded."
+)
 
 
 def summary_text(summary: Summary) -> str:
@@ -20,6 +24,8 @@ def summary_text(summary: Summary) -> str:
     lines += _columns(list(_change_rows(summary)))
     if summary.mounts:
         lines += ["Mounts:", *_columns([_mount_row(mount) for mount in summary.mounts])]
+    if any(mount.is_new and mount.row.kind is MountKind.MERGE and not mount.row.read_only for mount in summary.mounts):
+        lines.append(_PRICE_OF_MERGING)
     return "\n".join(map(escape_line, lines))
 
 
@@ -65,6 +71,7 @@ def _mount_row(mount: MountSummary) -> tuple[str, ...]:
     meaning = {
         MountKind.FILES: "shipped",
         MountKind.DATA: f"data in {volume}",
+        MountKind.MERGE: f"in {volume}",
         MountKind.VOLUME: volume,
         MountKind.HOST: "host path of the node",
         MountKind.TEMPORARY: "temporary",

@@ -20,7 +20,7 @@ from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.external_volumes import cluster_volumes, declared_names, deletable_volumes, unlisted_volumes
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, load_project_name
-from pyswarm.cli.projects.mounts.file_images import is_seed_image
+from pyswarm.cli.projects.mounts.volume_contents import is_seed_image
 from pyswarm.cli.projects.takeover import check_own
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings

@@ -73,12 +73,16 @@ def group_options() -> ProjectOptions:
     return options
 
 
+def has_terminal() -> bool:
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
 def confirm(risk: str, question: str, *, remedy: str) -> bool:
     """Ask a yes-or-no question. Without a terminal, raise FailedPrecondition with a `remedy` that names the flags.
 
     Call it outside the event loop, so that Ctrl-C can interrupt it.
     """
-    if not (sys.stdin.isatty() and sys.stderr.isatty()):
+    if not has_terminal():
         raise FailedPrecondition(risk, remedy=f"Nothing was changed. {remedy}")
     click.echo(escape_message(risk[0].upper() + risk[1:]), err=True)
     return click.confirm(question, err=True)

@@ -13,7 +13,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.requirements import unmet_needs
-from pyswarm.cli.client.stack_volumes import list_stack_volumes
+from pyswarm.cli.client.stack_volumes import StackVolume, list_stack_volumes
+from pyswarm.cli.commands.projects.conflicts import Conflicts, find_conflicts
 from pyswarm.cli.commands.projects.pinning import ProjectImages
 from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
 from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
@@ -24,7 +25,7 @@ from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.projects.builds import SERVICE, ImageBuild
 from pyswarm.cli.projects.image_volumes import container_origins, image_volume_rows
 from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
-from pyswarm.cli.projects.mounts import MountKind, Upload, fetch_deployed
+from pyswarm.cli.projects.mounts import DeployedMounts, MountKind, Upload, fetch_deployed
 from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.previews import with_free_ports, with_own_names
 from pyswarm.cli.projects.renewed_volumes import Generations, with_current_names
@@ -44,16 +45,21 @@ from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.specs.content_policy import ContentPolicy
+from pyswarm.common.specs.image_mounts import merges_of
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import ServiceSpec, configs_of, images_of, mounts_of, route_secret_names, secrets_of
+from pyswarm.proto.model.states import TaskState
 
 _PLACEHOLDER_DIGEST: Final = "sha256:" + "0" * 64
 """Stands for the digest of an image that has never been built. It is only planned, never deployed."""
 
 
 class UpOptions(Struct, frozen=True, kw_only=True):
-    """The flags of `up`. `upload_data` is None until the user has decided; `wait_seconds` is 0 without a timeout."""
+    """The flags of `up`. `upload_data` is None until the user has decided; `wait_seconds` is 0 without a timeout.
+
+    `prefers_local` decides all conflicts, and `local_wins` has the user's answers for single files.
+    """
 
     services: Sequence[str]
     no_deps: bool
@@ -67,6 +73,8 @@ class UpOptions(Struct, frozen=True, kw_only=True):
     take_over: bool
     upload_data: bool | None
     discard_writes: bool
+    prefers_local: bool | None = None
+    local_wins: Mapping[str, bool] = {}
     dry_run: bool
     wait: bool
     wait_seconds: float
@@ -90,7 +98,7 @@ class ProjectPlan:
     """`deploy` is the request that the managers have planned. Its `services` are provisional if images are missing:
     `specs` has the same services with the bare names of built images, to be pinned again after the builds.
     `kept` names the selected services that keep their deployed version; they are not in `specs`.
-    `data_volumes` are the volumes that replace local paths.
+    `data_volumes` are the volumes that replace local paths. `stale_volumes` have other files than their services.
     """
 
     summary: Summary
@@ -103,6 +111,8 @@ class ProjectPlan:
     uploads: Sequence[Upload]
     data_volumes: frozenset[str]
     kept: frozenset[str] = frozenset()
+    conflicts: Conflicts = dataclasses.field(default_factory=Conflicts)
+    stale_volumes: Sequence[StackVolume] = ()
 
     @property
     def selected(self) -> frozenset[str]:
@@ -169,6 +179,8 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     services = (*services, *kept.values())
     flag = "--force-recreate" if options.force_recreate else "--renew-anon-volumes" * options.renew_anon_volumes
     restarted = _restart_reasons(deployed, services, forced=dict.fromkeys(named, flag) if flag else {})
+    stale = _stale_volumes(deployed, deployed_mounts, services)
+    restarted = {name: f"{min(volumes)} has the files of another deploy" for name, volumes in stale.items()} | restarted
     untouched = {name for name, spec in kept.items() if spec == deployed.specs[name] and name not in restarted}
     sent = [spec for spec in services if spec.name not in untouched]
     # As under Compose, a changed secret or config file is simply used.
@@ -183,6 +195,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     )
     with explaining_refusals(request, policy):
         planned = await client.plan_deploy(deploy)
+    conflicts = await find_conflicts(client, name, translation.mounts, deployed_mounts, builds)
 
     summary = Summary(
         name,
@@ -200,9 +213,22 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         warnings += unmet
     summary = replace(summary, warnings=tuple(warnings))
     deploy = replace(deploy, unchanged_since=planned.version)
-    data_volumes = frozenset(row.name for row in translation.mounts.rows if row.kind is MountKind.DATA and row.source)
+    rows = (row for row in translation.mounts.rows if row.kind in (MountKind.DATA, MountKind.MERGE) and row.source)
+    data_volumes = frozenset(row.name for row in rows)
+    stale_volumes = [v for v in deployed_mounts.locations if any(v.name in names for names in stale.values())]
     return ProjectPlan(
-        summary, request, deploy, specs, builds, images, deployed, uploads, data_volumes, frozenset(kept)
+        summary,
+        request,
+        deploy,
+        specs,
+        builds,
+        images,
+        deployed,
+        uploads,
+        data_volumes,
+        frozenset(kept),
+        conflicts,
+        stale_volumes,
     )
 
 
@@ -285,6 +311,23 @@ def _restart_reasons(
         **{name: "it has failed" for name, state in states.items() if state.has_stopped},
         **{name: flag for name, flag in forced.items() if name in states},
     }
+
+
+def _stale_volumes(
+    deployed: DeployedStack, mounts: DeployedMounts, specs: Sequence[ServiceSpec]
+) -> dict[str, set[str]]:
+    """Return, for services that run, the volumes into which another service has since merged other files."""
+    active = {task.service_id for task in deployed.tasks.tasks if task.state is TaskState.RUNNING}
+    running = {
+        row.spec.name: row.spec for row in deployed.rows if row.service.id in active and not row.spec.mode.is_job
+    }
+    stale: dict[str, set[str]] = {}
+    for spec in specs:
+        if spec.name in running and deployed.states[spec.name].is_settled:
+            unchanged = merges_of(spec.task_template).items() & merges_of(running[spec.name].task_template).items()
+            if volumes := {key[0] for key, image in unchanged if mounts.merged.get(key, {image}) != {image}}:
+                stale[spec.name] = volumes
+    return stale
 
 
 def _build_summaries(

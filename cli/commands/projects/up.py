@@ -11,9 +11,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.stack_volumes import list_stack_volumes, query_folder
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 from pyswarm.cli.commands.following import run_and_follow
+from pyswarm.cli.commands.projects.conflicts import Conflict, ask_about, record_choices
+from pyswarm.cli.commands.projects.conversion import convert, plan_conversions
 from pyswarm.cli.commands.projects.options import (
     confirm,
     discard_writes_option,
@@ -56,6 +59,7 @@ class _Questions(Struct, frozen=True):
     summary: Summary
     uploads: Sequence[Upload]
     writes: Sequence[str]
+    conflicts: Sequence[Conflict] = ()
 
 
 class _Result(Struct, frozen=True):
@@ -96,6 +100,8 @@ class _Result(Struct, frozen=True):
 @yes_option
 @click.option("--upload-data", is_flag=True, help="Copy local data directories into their new volumes, without asking")
 @click.option("--empty-data", is_flag=True, help="Start new volumes empty instead of copying local data directories")
+@click.option("--prefer-local", is_flag=True, help="Deploy your version of files that a program has changed too")
+@click.option("--prefer-cluster", is_flag=True, help="Keep a program's version of files that you have changed too")
 @discard_writes_option
 @click.option("--take-over", is_flag=True, help="Replace another project's services even if that detaches their data")
 @click.option(
@@ -117,6 +123,8 @@ def up(
     yes: bool,
     upload_data: bool,
     empty_data: bool,
+    prefer_local: bool,
+    prefer_cluster: bool,
     discard_writes: bool,
     pull: str | None,
     scale: Sequence[str],
@@ -126,12 +134,15 @@ def up(
 ) -> None:
     if upload_data and empty_data:
         raise click.UsageError("--upload-data and --empty-data cannot be combined")
+    if prefer_local and prefer_cluster:
+        raise click.UsageError("--prefer-local and --prefer-cluster cannot be combined")
     for pair in (("build", "no_build"), ("force_recreate", "no_recreate"), ("no_recreate", "renew_anon_volumes")):
         if all(flags[name] for name in pair):
             raise click.UsageError("--{} and --{} cannot be combined".format(*pair).replace("_", "-"))
     options = UpOptions(
         upload_data=False if empty_data else upload_data or yes or None,
         discard_writes=discard_writes or yes,
+        prefers_local=False if prefer_cluster else prefer_local or None,
         pull=pull or "",
         wait_seconds=wait_timeout,
         **flags,
@@ -159,6 +170,8 @@ def _ask_and_run(settings: Settings, project: Project, options: UpOptions) -> _R
         shown = result.summary
         if result.uploads:
             options = replace(options, upload_data=_confirm_uploads(result.uploads))
+        if result.conflicts:
+            options = replace(options, local_wins=ask_about(result.conflicts))
         if result.writes:
             confirm_discarding(result.writes)
             options = replace(options, discard_writes=True)
@@ -171,16 +184,31 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
         echo_warnings(warning for warning in summary.warnings if shown is None or warning not in shown.warnings)
         if shown is None or summary_text(shown) != summary_text(summary):
             click.echo(summary_text(summary))
+        conversions = list(plan_conversions(summary.stack, plan.specs, deployed.rows, deployed.tasks))
+        echo_warnings(map(str, conversions))
+        if conversions and not options.dry_run:
+            volumes = {volume.name for volume in await list_stack_volumes(client, summary.stack)}
+            await convert(client, conversions, volumes, quiet=options.quiet)
+            return _Questions(summary, uploads=(), writes=())
         replaced = {service.name for service in summary.services if service.replaces_tasks}
+        replaced -= {conversion.spec.name for conversion in conversions}
         services = [row.service for row in deployed.rows if row.spec.name in replaced]
         writes = [] if options.discard_writes else await describe_writes(client, services)
         if options.dry_run:
             risks = [_describe_uploads(plan.uploads)] if plan.uploads else []
             risks += [describe_loss(writes)] if writes else []
+            risks += plan.conflicts.warnings(is_planned=True)
             echo_warnings(risks)
             return _Result(replace(summary, warnings=(*summary.warnings, *risks)), "planned")
-        if plan.uploads or writes:
-            return _Questions(summary, plan.uploads, writes)
+        local_wins = plan.conflicts.choices(options.local_wins, prefers_local=options.prefers_local)
+        # Scripts that accept the loss of written files are not asked: here, the program's version is even kept.
+        undecided = [] if options.discard_writes else [c for c in plan.conflicts.undecided if c.name not in local_wins]
+        if plan.uploads or writes or undecided:
+            return _Questions(summary, plan.uploads, writes, undecided)
+        await record_choices(client, summary.stack, plan.conflicts.files, local_wins)
+        echo_warnings(plan.conflicts.without(local_wins).warnings())
+        for volume in plan.stale_volumes:
+            await query_folder(client, summary.stack, volume, forgets_order=True)
         if not summary.has_changes and all(deployed.states[service.name].is_settled for service in summary.services):
             await drop_used_seeds(client, plan.deploy, plan.data_volumes)  # if an earlier `up` did not wait
             return await _finish(settings, client, plan, deployed, options, status="unchanged")

@@ -1,7 +1,7 @@
 """Decide what each mount of a Compose project means on a cluster, and rewrite the project accordingly.
 
-`inspect_sources` reads the local files and `fetch_deployed` asks the managers. `plan_mounts` is pure: project files
-become image mounts, and data becomes named volumes.
+`inspect_sources` reads the local files and `fetch_deployed` asks the managers. `plan_mounts` is pure: read-only files
+become image mounts, and what services may write becomes named volumes.
 """
 
 from pyswarm.cli.projects.mounts.deployed import fetch_deployed

@@ -1,10 +1,10 @@
-"""Decide from its content, name and use whether a local source is project files or data (pure).
+"""Decide whether a local source needs a volume, and which of its files are the author's (pure).
 
-Shipping data would lose writes, and keeping code as data would lose edits. The first is worse, so a writable mount is
-data unless something shows that it is code or configuration. `layout.py` adds overrides and what is already deployed.
+Whatever a service may write is a volume, so a wrong guess about a file costs only an upload or a question.
+`layout.py` adds overrides, services that must spread, and what is already deployed.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from pyswarm.cli.projects.mounts import file_names as names
@@ -18,23 +18,35 @@ class Decision(NamedTuple):
     reason: str
 
 
-def _files(reason: str) -> Decision:
-    return Decision(MountKind.FILES, reason)
+class Division(NamedTuple):
+    """The entries of a folder that has a volume. `sent` are merged at each deploy, `data` can be copied only into a
+    new volume, and `omitted` stay behind.
+    """
 
+    sent: list[Entry]
+    data: list[Entry]
+    omitted: list[Entry]
 
-def _data(reason: str) -> Decision:
-    return Decision(MountKind.DATA, reason)
+    @property
+    def has_files(self) -> bool:
+        return any(map(is_content, self.sent))
 
 
 def classify(source: Source, mounts: Sequence[DeclaredMount]) -> Decision | None:
     """Return None for a file that must exist and does not."""
     is_writable = any(mount.is_writable for mount in mounts)
-    if source.type is FileType.FILE:
-        return _classify_file(source, mounts) if is_writable else _files("read-only")
-    if is_single_file(source, mounts):
+    if source.type is not FileType.FILE and is_single_file(source, mounts):
         is_state = any(_is_state(path) for path in (source.path, *(mount.target for mount in mounts)))
-        return _data("a state file that does not exist yet") if is_writable and is_state else None
-    return _classify_directory(source, mounts) if is_writable else _classify_read_only(source)
+        return Decision(MountKind.DATA, "a state file that does not exist yet") if is_writable and is_state else None
+    if is_writable:
+        return Decision(MountKind.DATA, "does not exist" if source.type is FileType.MISSING else "writable")
+    # Nothing can be lost here. But a database is not uploaded without asking, and its writer may be added later.
+    if source.type is not FileType.FILE and not any(entry.is_tracked for entry in source.content):
+        if any(entry.is_database and "/" not in entry.path for entry in source.entries):
+            return Decision(MountKind.DATA, "holds a database")
+        if names.is_named_data(source.path):
+            return Decision(MountKind.DATA, "named like data")
+    return Decision(MountKind.FILES, "read-only" if source.content else "read-only, and empty")
 
 
 def is_single_file(source: Source, mounts: Sequence[DeclaredMount]) -> bool:
@@ -52,101 +64,53 @@ def _is_state(path: str) -> bool:
     return names.is_state_file(path) or names.extension_of(path) == "log"
 
 
-def _classify_file(source: Source, mounts: Sequence[DeclaredMount]) -> Decision:
-    (entry,) = source.entries
-    paths = (source.path, *(mount.target for mount in mounts))
-    if _is_zone_file(entry, mounts):
-        return _files("tracked by git")
-    if entry.is_database or any(map(names.is_state_file, paths)):
-        return _data("a state file")
-    is_project_file = any(map(names.is_project_file, paths))
-    if not entry.size_bytes and (not is_project_file or names.extension_of(source.path) == "json"):
-        return _data("an empty, writable file")
-    if entry.is_tracked:
-        return _files("tracked by git")
-    if is_project_file or any(map(names.is_config_target, paths[1:])):
-        return _files("code or configuration")
-    if names.is_file_name(source.path) and names.extension_of(source.path) not in ("log", "txt", "csv"):
-        return _files("a kind of file that programs only read")
-    return _data("writable, and not tracked by git")
+def is_data_directory(source: Source, mounts: Sequence[DeclaredMount]) -> bool:
+    """Whether what git does not track in a directory is probably a program's."""
+    name = names.name_of(source.path)
+    if source.type is not FileType.DIRECTORY or source.is_source_tree:
+        return False
+    if source.is_ignored:
+        return name not in names.BUILD_OUTPUTS | names.DEPENDENCY_DIRECTORIES
+    return names.is_storage_directory(name) or is_database_directory(source, mounts)
 
 
-def _classify_read_only(source: Source) -> Decision:
-    """Nothing can be lost here. But a database is not uploaded without asking, and its writer may be added later."""
-    if not any(entry.is_tracked for entry in source.content):
-        if _holds_database(source, ()):
-            return _data("holds a database")
-        if names.is_named_data(source.path):
-            return _data("named like data")
-    return _files("read-only" if source.content else "read-only, and empty")
+def is_database_directory(source: Source, mounts: Sequence[DeclaredMount]) -> bool:
+    has_marker = any(entry.path in names.DATABASE_MARKERS for entry in source.entries)
+    return (has_marker and not source.is_source_tree) or any(names.is_database_target(m.target) for m in mounts)
 
 
-def _classify_directory(source: Source, mounts: Sequence[DeclaredMount]) -> Decision:
-    targets = [mount.target for mount in mounts]
-    content = [entry for entry in source.content if not names.is_readme(entry.path)]
-    maintained = [entry for entry in content if not entry.is_ignored]
-    is_for_config = all(map(names.is_config_target, targets))
-    if source.type is FileType.MISSING:
-        return _data("does not exist")
-    if names.is_named_data(source.path):
-        return _data("named like data")
-    if not (source.content if is_for_config else content):
-        return _data("empty")
-    if any(map(names.is_database_target, targets)) and not _is_mostly(maintained, names.is_configuration):
-        return _data("a database's directory")
-    is_program = source.has_manifest or _is_mostly(maintained, names.is_program)
-    if not is_program and any(map(names.is_named_data, targets)):
-        return _data("its target is named like data")
-    is_program = is_program or source.path == "."
-    if _holds_database(source, mounts) and not is_program:
-        return _data("holds a database")
-    if source.is_ignored or (content and not maintained):
-        is_built = names.name_of(source.path) in names.BUILD_OUTPUTS | names.DEPENDENCY_DIRECTORIES
-        return _files("build output") if is_built else _data("ignored by git")
-    if is_program:
-        return _files("source code")
-    is_configuration = _is_mostly(maintained, lambda path: _is_code_or_settings(path, is_for_config))
-    if _is_handed_over(mounts, is_configuration=is_configuration):
-        return _data("written by one service and read by another")
-    if is_configuration:
-        return _files("configuration")
-    if not is_for_config and (names.suggests_data(source.path) or any(map(names.is_data_target, targets))):
-        return _data("its name or target suggests data")
-    if any(entry.is_tracked for entry in source.content):
-        return _files("tracked by git")
-    if is_for_config or _is_mostly(maintained, names.is_project_file):
-        return _files("code or configuration")
-    return _data("writable, and not tracked by git")
-
-
-def _is_code_or_settings(path: str, is_for_config: bool) -> bool:
-    """JSON, XML and SQL are also formats for data, so they count only where configuration is expected."""
-    is_ambiguous = names.extension_of(path) in ("json", "xml", "sql") and not is_for_config
-    return names.is_program(path) or (names.is_configuration(path) and not is_ambiguous)
-
-
-def _is_handed_over(mounts: Sequence[DeclaredMount], *, is_configuration: bool) -> bool:
-    """Whether services exchange files here. Two that both omit `ro` on configuration just read it."""
-    writers = {mount.container.path for mount in mounts if mount.is_writable}
-    readers = {mount.container.path for mount in mounts} - writers
-    is_for_config = any(names.is_config_target(mount.target) for mount in mounts)
-    return bool(readers) or (len(writers) > 1 and not is_configuration and not is_for_config)
-
-
-def _holds_database(source: Source, mounts: Sequence[DeclaredMount]) -> bool:
-    return any(e.is_database and "/" not in e.path and not _is_zone_file(e, mounts) for e in source.entries)
-
-
-def _is_zone_file(entry: Entry, mounts: Sequence[DeclaredMount]) -> bool:
-    """Whether an entry is a name server's configuration, which is often named like a database: example.com.db."""
-    servers = ("/etc/bind", "/etc/coredns", "/etc/nsd", "/etc/knot", "/zones")
-    return entry.is_tracked and any(mount.target.startswith(servers) for mount in mounts)
-
-
-def _is_mostly(entries: Sequence[Entry], matches: Callable[[str], bool]) -> bool:
-    """Whether a third of the files match. Pictures and fonts accompany code as well as data, and do not count."""
-    paths = [entry.path for entry in entries if not names.is_asset(entry.path)]
-    return bool(paths) and 3 * sum(map(matches, paths)) >= len(paths)
+def divide(source: Source, mounts: Sequence[DeclaredMount]) -> Division:
+    division = Division([], [], [])
+    if source.type is FileType.FILE:
+        (entry,), paths = source.entries, (source.path, *(mount.target for mount in mounts))
+        is_data = entry.is_database or (not entry.is_tracked and any(map(_is_state, paths)))
+        (division.data if is_data else division.sent).append(entry)
+        return division
+    is_all_data, is_database = is_data_directory(source, mounts), is_database_directory(source, mounts)
+    markers = (entry.path for entry in source.entries if names.name_of(entry.path) in names.DATABASE_MARKERS)
+    databases = tuple(f"{path.rpartition('/')[0]}/" for path in markers if "/" in path)
+    embedded = tuple(f"{path}/" for path in embedded_data(source))
+    for entry in source.entries:
+        is_in_database = is_database or entry.path.startswith(databases)
+        if entry.type is FileType.SPECIAL or (is_in_database and names.is_placeholder(entry.path)):
+            continue  # initdb refuses a directory that holds a .gitkeep
+        if entry.is_database or names.is_journal(entry.path):
+            division.data.append(entry)
+        elif entry.is_tracked:
+            (division.data if is_in_database and not names.is_project_file(entry.path) else division.sent).append(entry)
+        elif is_all_data:
+            is_code = names.is_program(entry.path) or (names.is_settings(entry.path) and "/" not in entry.path)
+            is_own = is_code and not (is_database or source.is_ignored or entry.is_ignored)
+            (division.sent if is_own else division.data).append(entry)
+        elif is_in_database or f"{entry.path}/".startswith(embedded):
+            division.data.append(entry)
+        elif entry.is_ignored and not is_needed(entry, source):
+            division.omitted.append(entry)
+        else:
+            (
+                division.data if entry.type is FileType.FILE and names.is_log_or_account(entry.path) else division.sent
+            ).append(entry)
+    return division
 
 
 def embedded_data(source: Source) -> list[str]:

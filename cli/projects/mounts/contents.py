@@ -48,7 +48,7 @@ class Source(Struct, frozen=True, kw_only=True):
 
     `expected_data` are directories that do not exist in it, but that its own `.gitignore` foresees. `digest` covers the
     files that the project's author maintains, and is "" if there are none. If the source is missing,
-    `similar_path` may name a directory that was meant instead.
+    `similar_path` may name a directory that was meant instead. `owner` and `mode` are those of the source itself.
     """
 
     path: str
@@ -59,6 +59,9 @@ class Source(Struct, frozen=True, kw_only=True):
     expected_data: tuple[str, ...] = ()
     digest: str = ""
     similar_path: str = ""
+    is_in_repository: bool = False
+    owner: tuple[int, int] = (0, 0)
+    mode: int = 0
 
     @property
     def content(self) -> list[Entry]:
@@ -75,11 +78,12 @@ class Source(Struct, frozen=True, kw_only=True):
 
 
 class Sources(Struct, frozen=True):
-    """The sources by path. `directory` is the project's real path."""
+    """The sources by path. `directory` is the project's real path, and `author` its owner and group."""
 
     directory: Path
     paths: ProjectPaths
     by_path: Mapping[str, Source]
+    author: tuple[int, int] = (0, 0)
 
 
 def is_content(entry: Entry) -> bool:

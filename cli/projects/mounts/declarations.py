@@ -25,7 +25,7 @@ from pyswarm.common.specs.mount_text import PROPAGATIONS
 from pyswarm.common.specs.volume_options import is_bind_volume
 
 OVERRIDE_KEY = "x-pyswarm"
-_KINDS = {kind.value: kind for kind in (MountKind.FILES, MountKind.DATA, MountKind.HOST)}
+_KINDS = {kind.value: kind for kind in (MountKind.FILES, MountKind.DATA, MountKind.MERGE, MountKind.HOST)}
 _SHORT_OPTIONS = frozenset({"ro", "rw", "nocopy", "z", "Z", "cached", "delegated", "consistent", *PROPAGATIONS})
 
 
@@ -38,13 +38,18 @@ class Syntax(Enum):
 
 
 class Container(Struct, frozen=True):
-    """A service or one of its companions. `path` is its place in the tree, and `name` is "" for the service's own."""
+    """A service or one of its companions. `path` is its place in the tree, and `name` is "" for the service's own.
+
+    `spreads` means that the service is global or has several replicas.
+    """
 
     path: str
     service: str
     name: str
     user: str
     is_global: bool
+    image: str = ""
+    spreads: bool = False
 
 
 class DeclaredMount(Struct, frozen=True, kw_only=True):
@@ -104,8 +109,11 @@ class _Reader:
         if key not in services.table.entries:
             key, _, name = key.rpartition(".sidecars." if ".sidecars." in key else ".pre_start[")
             name = (section.text("name") or f"pre-start-{name[:-1]}") if name.endswith("]") else name
-        is_global = services.section(key).section("deploy").text("mode").startswith("global")
-        container = Container(section.path, key, name, section.text("user"), is_global)
+        service = services.section(key)
+        is_global = service.section("deploy").text("mode").startswith("global")
+        replicas = service.section("deploy").text("replicas") or service.text("scale")
+        spreads = is_global or replicas.lstrip("+0") not in ("", "1")
+        container = Container(section.path, key, name, section.text("user"), is_global, section.text("image"), spreads)
         self.mounts += [self._read_mount(container, section, node) for node in section.items("volumes")]
         return section.table
 
@@ -135,7 +143,7 @@ class _Reader:
         path = self._paths.normalize(source) if is_bind else ""
         if override is not None and path:
             self._add_override(path, override, node.location)
-        elif override is not None and (source or override is MountKind.HOST):
+        elif override is not None and (source or override in (MountKind.HOST, MountKind.MERGE)):
             message = f"{entry.name(OVERRIDE_KEY)}: {override} does not apply to a volume"
             raise failure(node.location, message, "Remove it, or mount a path.")
         return DeclaredMount(

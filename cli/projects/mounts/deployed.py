@@ -1,17 +1,41 @@
-"""Ask the managers which volumes a stack has."""
+"""Ask the managers which volumes a stack has, and the volumes' nodes which files they have merged."""
+
+import asyncio
+from typing import Final
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.stack_volumes import list_stack_volumes
+from pyswarm.cli.client.stack_volumes import StackVolume, list_stack_volumes, query_folder
 from pyswarm.cli.projects.mounts.model import DeployedMounts
+from pyswarm.cli.projects.mounts.volume_names import is_data_volume_name
+from pyswarm.common.specs.folder_manifest import AUTHOR_LABEL
 from pyswarm.common.specs.volume_options import is_named_volume
+from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.spec import mounts_of
+from pyswarm.proto.v1 import runtime_pb2
+
+_ANSWER_SECONDS_MAX: Final = 10.0
 
 
 async def fetch_deployed(client: ControlClient, stack: str) -> DeployedMounts:
-    services = await client.services(stack=stack)
-    volumes = await list_stack_volumes(client, stack)
-    mounts = (mount for service in services for mount in mounts_of(service.spec.task_template))
-    return DeployedMounts(
-        frozenset(volume.name for volume in volumes),
-        tuple(filter(is_named_volume, mounts)),
-    )
+    services, volumes = await asyncio.gather(client.services(stack=stack), list_stack_volumes(client, stack))
+    mounts = tuple(mount for row in services for mount in mounts_of(row.spec.task_template) if is_named_volume(mount))
+    mergeable = {mount.source for mount in mounts if mount.volume and AUTHOR_LABEL in mount.volume.labels}
+    merged: dict[tuple[str, str], frozenset[str]] = {}
+    locations = [volume for volume in volumes if is_data_volume_name(stack, volume.name)]
+    statuses = await asyncio.gather(*(_status_of(client, stack, volume) for volume in locations))
+    for volume, status in zip(locations, statuses, strict=True):
+        if status.is_mergeable:
+            mergeable.add(volume.name)
+        for subpath, image in status.images.items():
+            merged[volume.name, subpath] = merged.get((volume.name, subpath), frozenset()) | {image}
+    names = frozenset(volume.name for volume in volumes)
+    return DeployedMounts(names, mounts, frozenset(mergeable), merged, tuple(locations))
+
+
+async def _status_of(client: ControlClient, stack: str, volume: StackVolume) -> runtime_pb2.FolderStatus:
+    try:
+        async with asyncio.timeout(_ANSWER_SECONDS_MAX):
+            return await query_folder(client, stack, volume)
+    except (SwarmError, TimeoutError):
+        # The node is down or too old. Unless a deployed mount shows otherwise, its volume is then not overwritten.
+        return runtime_pb2.FolderStatus()

@@ -1,4 +1,4 @@
-"""Describe the images that carry a project's files and the first content of its volumes (pure).
+"""Describe the images that carry a project's files to mounts that need no volume (pure).
 
 A container's small sources share one image, so twenty mounted files take one build, and an edit changes only the images
 of the containers that mount the file. Containers with the same sources share that image. A large source has its own.
@@ -17,18 +17,18 @@ from pyswarm.cli.projects.mounts import file_names as names
 from pyswarm.cli.projects.mounts.classification import is_needed
 from pyswarm.cli.projects.mounts.contents import BYTES_MAX, FILES_MAX, Entry, FileType, Source, Sources, is_content
 from pyswarm.cli.projects.mounts.declarations import DeclaredMount
-from pyswarm.cli.projects.mounts.layout import DataVolume, Layout, override_remedy
-from pyswarm.cli.projects.mounts.model import MountKind, Upload
+from pyswarm.cli.projects.mounts.layout import Layout, override_remedy
+from pyswarm.cli.projects.mounts.model import MountKind
 from pyswarm.cli.projects.mounts.paths import display_path
 from pyswarm.cli.projects.mounts.volume_names import short_hash, slug
 from pyswarm.common.values.units import format_bytes
 
 _BUNDLED_BYTES_MAX = 1024**2
+_OMITTED_SHOWN = 3
 _EMPTY_DIRECTORY = ".pyswarm-empty"
 _DEVELOPER = "1000:1000"
 """The owner of a checkout on most Linux machines, and so the user whom images for development run as."""
 _NUMERIC_USER = re.compile(r"[0-9]{1,9}(:[0-9]{1,9})?")
-_SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 
 
 class Shipment(Struct, frozen=True):
@@ -51,14 +51,6 @@ class ShippedImage(Struct, frozen=True):
     subpath: str
 
 
-class Seed(Struct, frozen=True):
-    """An empty seed provides only directories, or an empty file."""
-
-    build: ImageBuild
-    is_empty: bool
-    upload: Upload | None = None
-
-
 def shipment_of(source: Source, layout: Layout, sources: Sources, masked: Iterable[str], at: FilePosition) -> Shipment:
     """`masked` are relative paths that other mounts hide from every container. Raises InvalidStackFile."""
     selection = dict.fromkeys(masked, False)
@@ -69,7 +61,7 @@ def shipment_of(source: Source, layout: Layout, sources: Sources, masked: Iterab
             selection[relative] = False
             if path in layout.data and layout.data[path].is_file:
                 # SQLite would replay the developer's journal into the cluster's database.
-                selection |= dict.fromkeys((relative + suffix for suffix in _SQLITE_SUFFIXES), False)
+                selection |= dict.fromkeys((relative + suffix for suffix in names.SQLITE_SUFFIXES), False)
         elif path not in layout.mounts:  # an override includes it
             selection[relative] = True
     entries, omitted = [], []
@@ -82,15 +74,15 @@ def shipment_of(source: Source, layout: Layout, sources: Sources, masked: Iterab
             selection[entry.path] = False
         elif is_selected is not False:
             entries.append(entry)
-    remedy = (
-        "Mount only what the service needs, or list the rest in .gitignore. If the nodes have it, "
-        f"{override_remedy(source.path, MountKind.HOST)}."
-    )
-    _check_sendable(source, entries, at, remedy)
+    check_sendable(source, entries, at)
     size_bytes, has_private_files = sum(e.size_bytes for e in entries), any(e.is_private for e in entries)
-    env_files = tuple(sorted(e.path for e in entries if e.is_ignored and names.name_of(e.path).startswith(".env")))
     return Shipment(
-        source, tuple(sorted(selection.items())), tuple(sorted(omitted)), size_bytes, has_private_files, env_files
+        source,
+        tuple(sorted(selection.items())),
+        tuple(sorted(omitted)),
+        size_bytes,
+        has_private_files,
+        env_files_in(entries),
     )
 
 
@@ -100,8 +92,13 @@ def _selected(path: str, selection: Mapping[str, bool]) -> bool | None:
     return selection.get(path)
 
 
-def _check_sendable(source: Source, entries: Sequence[Entry], at: FilePosition, remedy: str) -> None:
+def check_sendable(source: Source, entries: Sequence[Entry], at: FilePosition, remedy: str = "") -> None:
+    """Raises InvalidStackFile."""
     subject = display_path(source.path)
+    remedy = remedy or (
+        "Mount only what the service needs, or list the rest in .gitignore. If the nodes have it, "
+        f"{override_remedy(source.path, MountKind.HOST)}."
+    )
     if unreadable := next((entry.unreadable for entry in entries if entry.unreadable), ""):
         message = f"cannot upload {subject}: you have no permission to read {unreadable}"
         raise failure(at, message, f"Make it readable for your user. Otherwise: {remedy[0].lower()}{remedy[1:]}")
@@ -139,9 +136,20 @@ def images_for(
             lines.append(f"COPY --chown={owner} . /" if owner else "COPY . /")
         if _EMPTY_DIRECTORY in subpaths.values():
             lines.append(f"WORKDIR /{_EMPTY_DIRECTORY}")
-        build = _build(name, stack, context, lines, patterns, mounts[0].node.location)
+        build = image_build(name, stack, context, lines, patterns, mounts[0].node.location)
         images |= {path: ShippedImage(build, subpath) for path, subpath in subpaths.items()}
     return images
+
+
+def describe_ignored(*, env_files: Sequence[str], omitted: Sequence[str]) -> str:
+    """Return what the plan adds to a mount's reason about the files that git ignores."""
+    text = f"; with {', '.join(env_files)}, which git ignores" * bool(env_files)
+    more = len(omitted) - _OMITTED_SHOWN
+    return text + f"; without {', '.join(omitted[:_OMITTED_SHOWN])}" * bool(omitted) + f" and {more} more" * (more > 0)
+
+
+def env_files_in(entries: Iterable[Entry]) -> tuple[str, ...]:
+    return tuple(sorted(e.path for e in entries if e.is_ignored and names.name_of(e.path).startswith(".env")))
 
 
 def _subpath(source: Source, context: Path) -> str:
@@ -166,66 +174,10 @@ def _owner(group: Sequence[Shipment], mounts: Sequence[DeclaredMount]) -> str:
     return user if _NUMERIC_USER.fullmatch(user) else _DEVELOPER
 
 
-def _build(
+def image_build(
     name: str, stack: str, context: Path, lines: Sequence[str], ignored: Sequence[str], at: FilePosition
 ) -> ImageBuild:
     text = "".join(f"{line}\n" for line in lines)
     return ImageBuild(
         name=name, stack=stack, context=context, dockerfile_text=text, ignored=tuple(ignored), location=at
     )
-
-
-def file_name_in(volume: DataVolume) -> str:
-    """Return the name of a single file in its volume. Deployed data is found by it, so it must never change."""
-    return re.sub(r"[^A-Za-z0-9_.-]", "_", names.name_of(volume.path))
-
-
-def is_seed_image(stack: str, name: str) -> bool:
-    """Whether `seed_of` made an image's name, which may have a tag."""
-    checksum = name.removesuffix(":latest").rpartition("-")[2]
-    return name.startswith(f"{stack}_seed-") and re.fullmatch(r"[0-9a-f]{10}", checksum) is not None
-
-
-def seed_of(
-    stack: str, volume: DataVolume, layout: Layout, sources: Sources, at: FilePosition, *, start_empty: bool
-) -> Seed | None:
-    """Return the first content of a new volume, or None if it starts empty. Raises InvalidStackFile."""
-    source = sources.by_path.get(volume.path)
-    if source is None or (source.type is FileType.FILE) != volume.is_file:
-        source = Source(path=volume.path, location=sources.directory, type=FileType.MISSING)
-    own_volumes = (path for path, location in layout.data.items() if not location.subpath)
-    selection = dict.fromkeys(filter(None, (sources.paths.below(path, volume.path) for path in own_volumes)), False)
-    entries = [entry for entry in source.entries if _selected(entry.path, selection) is None]
-    if start_empty:
-        entries = [entry for entry in entries if entry.is_tracked]
-    content = [entry for entry in entries if is_content(entry) and (entry.size_bytes or entry.path or entry.unreadable)]
-    untracked = [entry for entry in content if not entry.is_tracked]
-    remedy = "Run `pyswarm up --empty-data` to start without it; `pyswarm service cp` can copy files later."
-    if not untracked:
-        remedy = f"If the nodes have it, {override_remedy(volume.path, MountKind.HOST)}."
-    _check_sendable(source, content, at, remedy)
-
-    context, lines, patterns = source.location, ["FROM scratch", "COPY . /"], []
-    if volume.is_file and not content:
-        # Traefik refuses an acme.json that others can read.
-        mode = "600" if "acme" in names.name_of(volume.path).lower() else "666"
-        context, patterns = sources.directory, ["*"]
-        lines[1:] = [f"COPY --chmod={mode} <<EOF /{file_name_in(volume)}", "EOF"]
-    elif volume.is_file:
-        context, patterns = source.location.parent, ["*", f"!/{literal_pattern(source.location.name)}"]
-        lines[1] = f"COPY * /{file_name_in(volume)}"
-    elif not content and not any("/" in entry.path for entry in entries):
-        return None
-    else:
-        if len(entries) < len(source.entries) and start_empty:
-            patterns = ["*", *(f"!/{literal_pattern(entry.path)}" for entry in entries)]
-        # initdb refuses a directory that holds a .gitkeep.
-        placeholders = (e.path for e in entries if names.is_placeholder(e.path) and (e.is_tracked or not content))
-        special = (entry.path for entry in entries if entry.type is FileType.SPECIAL)
-        patterns += (f"/{literal_pattern(path)}" for path in (*selection, *placeholders, *special, ".git"))
-    name = image_name(stack, f"seed-{slug(volume.path)}-{short_hash(volume.name)}")
-    build = _build(name, stack, context, lines, patterns, at)
-    if not untracked:
-        return Seed(build, not content)
-    file_count, size_bytes = sum(e.file_count for e in untracked), sum(e.size_bytes for e in untracked)
-    return Seed(build, False, Upload(display_path(volume.path), volume.name, file_count, size_bytes))

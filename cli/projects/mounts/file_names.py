@@ -22,6 +22,8 @@ _OTHER_FILE_EXTENSIONS = _words("txt csv jar war wasm zip gz tar lock sock mmdb"
 _CONFIG_FILES = _words("caddyfile corefile dockerfile makefile procfile gemfile crontab htpasswd authorized_keys")
 _DATABASE_EXTENSIONS = _words("db db3 sqlite sqlite3 duckdb rdb aof mdb bolt boltdb kdbx")
 
+SQLITE_SUFFIXES: Final = ("-wal", "-shm", "-journal")
+
 MANIFESTS: Final = _words(
     "package.json composer.json requirements.txt pyproject.toml setup.py manage.py Gemfile go.mod Cargo.toml pom.xml "
     "build.gradle build.gradle.kts mix.exs Dockerfile"
@@ -57,7 +59,6 @@ _DATABASE_TARGET = re.compile(
     r"|/data/(db|configdb)|/var/opt/mssql|/usr/share/(elasticsearch|opensearch)/data"
     r"|/bitnami/(postgresql|mysql|mariadb|mongodb|redis))(/|$)"
 )
-_DATA_TARGET = re.compile(r"/var/(lib|log|spool|mail|opt|cache|backups|jenkins_home)(/|$)")
 _CONFIG_TARGET = re.compile(r"/(etc|conf|config|configs|provisioning|dashboards|[^/]+\.d)(/|$)")
 
 
@@ -86,6 +87,19 @@ def is_program(path: str) -> bool:
 def is_configuration(path: str) -> bool:
     name = name_of(path).lower()
     return extension_of(name) in _CONFIG_EXTENSIONS or name in _CONFIG_FILES or name.startswith(".env.")
+
+
+def is_settings(path: str) -> bool:
+    """Unlike JSON, XML, SQL and keys, these formats rarely hold a program's data."""
+    return extension_of(path) in ("conf", "cfg", "ini", "yml", "yaml", "toml")
+
+
+def is_journal(path: str) -> bool:
+    return path.endswith(SQLITE_SUFFIXES) and is_database_file(path.rpartition("-")[0])
+
+
+def is_log_or_account(path: str) -> bool:
+    return extension_of(path) == "log" or name_of(path) == "acme.json"
 
 
 def is_certificate(path: str) -> bool:
@@ -144,10 +158,6 @@ def _words_in(path: str) -> list[str]:
 
 def is_database_target(target: str) -> bool:
     return _DATABASE_TARGET.match(target) is not None
-
-
-def is_data_target(target: str) -> bool:
-    return _DATA_TARGET.match(target) is not None or suggests_data(target)
 
 
 def is_config_target(target: str) -> bool:

@@ -87,6 +87,12 @@ class GitStatus:
             self._tracked[root] = _read_tracked(root)
         return self._tracked[root]
 
+    def is_versioned(self, path: Path, tracked: frozenset[str]) -> bool:
+        """Whether the repository has any of the project, or of a path outside it. It may just hold a home directory."""
+        return (
+            self._project if path.is_relative_to(self._project) else path
+        ).as_posix() in tracked or path.as_posix() in tracked
+
     def ignore_state(self, path: Path, *, is_directory: bool) -> IgnoreState:
         is_in_project = path.is_relative_to(self._project)
         root = _repository_of(path) or (self._project if is_in_project else path)

@@ -7,19 +7,29 @@ parent did keeps its own.
 
 import heapq
 import posixpath
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
 
 from msgspec import Struct
 
 from pyswarm.cli.compose.document import FilePosition, failure, raise_together
 from pyswarm.cli.projects.mounts import file_names as names
-from pyswarm.cli.projects.mounts.classification import Decision, classify, embedded_data, is_single_file
+from pyswarm.cli.projects.mounts.classification import (
+    Decision,
+    classify,
+    divide,
+    embedded_data,
+    is_data_directory,
+    is_single_file,
+)
 from pyswarm.cli.projects.mounts.contents import FileType, Source, Sources
-from pyswarm.cli.projects.mounts.declarations import OVERRIDE_KEY, Declarations, DeclaredMount
+from pyswarm.cli.projects.mounts.declarations import OVERRIDE_KEY, Container, Declarations, DeclaredMount
 from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind
 from pyswarm.cli.projects.mounts.paths import display_path
 from pyswarm.cli.projects.mounts.volume_names import data_volume_name, path_of_volume
 from pyswarm.proto.errors import InvalidStackFile
+
+PRIVATE_COPY: Final = "a private copy for each task"
 
 
 class DataVolume(Struct, frozen=True):
@@ -29,14 +39,16 @@ class DataVolume(Struct, frozen=True):
     path: str
     is_file: bool
     is_deployed: bool
+    is_mergeable: bool
 
 
 class DataLocation(Struct, frozen=True):
-    """`subpath` is "" for the volume's own path."""
+    """`subpath` is "" for the volume's own path. With `is_merged`, the author's files are brought up to date there."""
 
     volume: DataVolume
     subpath: str = ""
     is_file: bool = False
+    is_merged: bool = False
 
 
 class Layout(Struct, frozen=True):
@@ -48,10 +60,16 @@ class Layout(Struct, frozen=True):
     decisions: Mapping[str, Decision]
     data: Mapping[str, DataLocation]
 
+    def writers_of(self, volume: DataVolume) -> set[Container]:
+        paths = (path for path, location in self.data.items() if location.volume == volume)
+        return {mount.container for path in paths for mount in self.mounts.get(path, ()) if mount.is_writable}
 
-def lay_out(stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts) -> Layout:
-    """Raises InvalidStackFile for sources that cannot be mounted."""
-    return _Planner(stack, declarations, sources, deployed).run()
+
+def lay_out(
+    stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts, *, bound: Collection[str]
+) -> Layout:
+    """`bound` are the services that a named volume ties to one node. Raises InvalidStackFile."""
+    return _Planner(stack, declarations, sources, deployed, bound).run()
 
 
 def override_remedy(path: str, kind: MountKind) -> str:
@@ -59,7 +77,11 @@ def override_remedy(path: str, kind: MountKind) -> str:
 
 
 class _Planner:
-    def __init__(self, stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts) -> None:
+    def __init__(
+        self, stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts, bound: Collection[str]
+    ) -> None:
+        self._bound = bound
+        self._mergeable = deployed.mergeable
         self._stack = stack
         self._declarations = declarations
         self._sources = sources
@@ -77,9 +99,9 @@ class _Planner:
     def run(self) -> Layout:
         overrides, deployed = self._declarations.overrides, self._deployed_volumes()
         for path, volume in deployed.items():
-            if overrides.get(path, MountKind.DATA) is MountKind.DATA:
-                self._data[path] = DataLocation(volume, is_file=volume.is_file)
-                self._decisions[path] = Decision(MountKind.DATA, "deployed as data")
+            if overrides.get(path) not in (MountKind.FILES, MountKind.HOST):
+                self._locate(path, volume, is_file=volume.is_file)
+                self._decisions[path] = Decision(MountKind.DATA, "deployed as a volume")
         nested_overrides = [path for path in overrides if any(self._paths.below(path, top) for top in self._mounts)]
         pending = sorted((self._paths.absolute(path), path) for path in {*self._mounts, *nested_overrides})
         while pending:  # parents first
@@ -107,7 +129,16 @@ class _Planner:
 
     def _volume(self, path: str, *, is_file: bool) -> DataVolume:
         name = data_volume_name(self._stack, path, is_file=is_file)
-        return DataVolume(name, path, is_file, name in self._deployed_names)
+        is_deployed, override = name in self._deployed_names, self._declarations.overrides.get(path)
+        is_mergeable = override is not MountKind.DATA and (not is_deployed or name in self._mergeable)
+        return DataVolume(name, path, is_file, is_deployed, is_mergeable or override is MountKind.MERGE)
+
+    def _locate(self, path: str, volume: DataVolume, *, is_file: bool) -> None:
+        overrides = self._declarations.overrides
+        applying = (other for other in overrides if other == path or self._paths.below(path, other))
+        override = overrides.get(max(applying, key=lambda other: len(self._paths.absolute(other)), default=""))
+        is_merged = override is MountKind.MERGE or (volume.is_mergeable and override is not MountKind.DATA)
+        self._data[path] = DataLocation(volume, self._paths.below(path, volume.path), is_file, is_merged)
 
     def _decide(self, path: str) -> Decision | None:
         """Return None, and record an error, if the source cannot be mounted. Data also gets its location."""
@@ -116,24 +147,66 @@ class _Planner:
             return Decision(override, f"set by {OVERRIDE_KEY}")
         source, parent = self._sources.by_path[path], self._enclosing_volume(path)
         is_file = is_single_file(source, mounts)
-        subpath = self._paths.below(path, parent.path) if parent else ""
         decision = classify(source, mounts) if mounts else Decision(MountKind.DATA, "data inside a mounted directory")
         if override is not None:
-            is_absent = override is MountKind.FILES and is_file and source.type is not FileType.FILE
-            decision = None if is_absent else Decision(override, f"set by {OVERRIDE_KEY}")
-        # A new volume would lack a state file that is missing or is not uploaded, so the file gets its own.
-        is_separate = is_file and decision is not None and decision.kind is MountKind.DATA
-        if parent is not None and override is not MountKind.FILES and (parent.is_deployed or not is_separate):
-            is_maintained = decision is not None and decision.kind is MountKind.FILES and _is_maintained(source, mounts)
-            if not is_maintained or (parent.name, subpath) in self._deployed_subpaths:
-                self._data[path] = DataLocation(parent, subpath, is_file)
-                return Decision(MountKind.DATA, f"inside {display_path(parent.path)}")
+            is_absent = override is not MountKind.DATA and is_file and source.type is not FileType.FILE
+            kind = MountKind.FILES if override is MountKind.FILES else MountKind.DATA
+            decision = None if is_absent else Decision(kind, f"set by {OVERRIDE_KEY}")
+        elif decision is not None and self._stays_private(source, mounts):
+            decision = Decision(MountKind.FILES, PRIVATE_COPY)
+        if parent is not None and override is not MountKind.FILES and self._joins(parent, source, decision):
+            self._locate(path, parent, is_file=is_file)
+            return Decision(MountKind.DATA, f"inside {display_path(parent.path)}")
         if (error := self._error(source, mounts, is_absent=decision is None)) is not None:
             self._errors.append(error)
             return None
         if decision is not None and decision.kind is MountKind.DATA:
-            self._data[path] = DataLocation(self._volume(path, is_file=is_file), is_file=is_file)
+            self._locate(path, self._volume(path, is_file=is_file), is_file=is_file)
         return decision
+
+    def _stays_private(self, source: Source, mounts: Sequence[DeclaredMount]) -> bool:
+        """Whether a volume for this source would keep a service from spreading that otherwise could."""
+        writers = {mount.container for mount in mounts if mount.is_writable}
+        if writers != {mount.container for mount in mounts} or not any(writer.spreads for writer in writers):
+            return False  # a container that only reads expects to see what the others write
+        if is_data_directory(source, mounts) or not divide(source, mounts).has_files:
+            return False
+        return any(w.is_global or (w.spreads and not self._has_data(w.service)) for w in writers)
+
+    def _has_data(self, service: str) -> bool:
+        for path, mounts in self._mounts.items():
+            source = self._sources.by_path.get(path)
+            if source is None or all(mount.container.service != service for mount in mounts):
+                continue
+            if path in self._data or self._declarations.overrides.get(path) in (MountKind.DATA, MountKind.MERGE):
+                return True
+            if any(mount.is_writable for mount in mounts):
+                has_only_files = divide(source, mounts).has_files and not is_data_directory(source, mounts)
+                if not has_only_files or embedded_data(source):
+                    return True
+        return service in self._bound
+
+    def _joins(self, parent: DataVolume, source: Source, decision: Decision | None) -> bool:
+        """Whether a path inside another's volume is a subpath of it, rather than shipped or a volume of its own."""
+        mounts = self._mounts.get(source.path, [])
+        if (parent.name, self._paths.below(source.path, parent.path)) in self._deployed_subpaths or decision is None:
+            return True
+        is_file, has_files = is_single_file(source, mounts), divide(source, mounts).has_files
+        if self._declarations.overrides.get(source.path) is MountKind.DATA:
+            has_files = False
+        if not has_files:
+            # A new volume would lack a state file. And a source tree's data is better backed up and moved by itself.
+            outer = self._sources.by_path.get(parent.path)
+            is_in_tree = outer is not None and outer.is_source_tree and parent.is_mergeable
+            return parent.is_deployed or decision.kind is MountKind.FILES or not (is_file or is_in_tree)
+        if not parent.is_mergeable:
+            return self._declarations.overrides.get(source.path) is MountKind.MERGE or not _is_maintained(
+                source, mounts
+            )
+        # Programs do not write these for each other, and shipping them leaves the service free to run anywhere.
+        is_input = all(mount.container.spreads or names.is_config_target(mount.target) for mount in mounts)
+        is_input = _is_maintained(source, mounts) if is_file else is_input
+        return decision.kind is MountKind.DATA or not (is_input or decision.reason == PRIVATE_COPY)
 
     def _enclosing_volume(self, path: str) -> DataVolume | None:
         parents = [other for other in self._decisions if self._paths.below(path, other)]
@@ -168,7 +241,8 @@ def _is_maintained(source: Source, mounts: Sequence[DeclaredMount]) -> bool:
     """Whether a path inside a data directory is still the author's, such as ./data/nginx.conf."""
     is_tracked = any(entry.is_tracked for entry in source.content)
     if source.type is FileType.FILE:
-        return is_tracked or (bool(source.digest) and not names.is_certificate(source.path))
+        is_own = is_tracked or (bool(source.digest) and not names.is_certificate(source.path))
+        return is_own and not (names.is_state_file(source.path) and any(mount.is_writable for mount in mounts))
     return is_tracked and all(not mount.is_writable or names.is_config_target(mount.target) for mount in mounts)
 
 

@@ -1,9 +1,11 @@
 """What `plan_mounts` needs to know about the cluster, and what it returns."""
 
+from collections.abc import Mapping
 from enum import StrEnum
 
 from msgspec import Struct
 
+from pyswarm.cli.client.stack_volumes import StackVolume
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.builds import ImageBuild
 from pyswarm.proto.model.spec import Mount
@@ -12,10 +14,16 @@ from pyswarm.proto.model.spec import Mount
 class DeployedMounts(Struct, frozen=True):
     """`volumes` are the stack's volumes that exist on a node, also after `down`. `mounts` are the deployed
     services' mounts of named volumes; such a volume may not exist yet.
+
+    `mergeable` are the volumes into which files may be merged, and `merged` the images that their nodes have last
+    merged, by volume and subpath. `locations` are where the volumes of local paths are.
     """
 
     volumes: frozenset[str] = frozenset()
     mounts: tuple[Mount, ...] = ()
+    mergeable: frozenset[str] = frozenset()
+    merged: Mapping[tuple[str, str], frozenset[str]] = {}
+    locations: tuple[StackVolume, ...] = ()
 
 
 class MountKind(StrEnum):
@@ -23,6 +31,8 @@ class MountKind(StrEnum):
     """Project files, shipped in an image."""
     DATA = "data"
     """A local path or an anonymous volume that became a named volume."""
+    MERGE = "merge"
+    """A local path that became a named volume, in which each deploy brings the project's files up to date."""
     HOST = "host"
     """A bind mount of the node."""
     VOLUME = "volume"
@@ -55,13 +65,21 @@ class Upload(Struct, frozen=True):
     size_bytes: int
 
 
+class Merge(Struct, frozen=True):
+    """The image with the files of the local path `source`."""
+
+    source: str
+    image: str
+
+
 class MountPlan(Struct, frozen=True):
     """The rewritten project, with any new warnings, and the images that it now needs.
 
-    The user must confirm `uploads` before `builds` are run.
+    The user must confirm `uploads` before `builds` are run. `merges` are by volume and subpath.
     """
 
     project: Project
     builds: tuple[ImageBuild, ...] = ()
     rows: tuple[MountRow, ...] = ()
     uploads: tuple[Upload, ...] = ()
+    merges: Mapping[tuple[str, str], Merge] = {}

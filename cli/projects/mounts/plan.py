@@ -15,19 +15,27 @@ from pyswarm.cli.compose.trees import table_node, text_node, with_entries, witho
 from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, SINGLE_NODE_KEY
 from pyswarm.cli.projects.builds import ImageBuild
 from pyswarm.cli.projects.mounts import file_names as names
-from pyswarm.cli.projects.mounts.contents import FileType, Sources
+from pyswarm.cli.projects.mounts.contents import FileType, Sources, is_content
 from pyswarm.cli.projects.mounts.declarations import OVERRIDE_KEY, DeclaredMount, Syntax, read_declarations
-from pyswarm.cli.projects.mounts.file_images import ShippedImage, file_name_in, images_for, seed_of, shipment_of
-from pyswarm.cli.projects.mounts.layout import DataVolume, lay_out, location_of, override_remedy
-from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind, MountPlan, MountRow, Upload
+from pyswarm.cli.projects.mounts.file_images import (
+    ShippedImage,
+    describe_ignored,
+    env_files_in,
+    images_for,
+    shipment_of,
+)
+from pyswarm.cli.projects.mounts.layout import PRIVATE_COPY, DataVolume, lay_out, location_of, override_remedy
+from pyswarm.cli.projects.mounts.model import DeployedMounts, Merge, MountKind, MountPlan, MountRow, Upload
 from pyswarm.cli.projects.mounts.paths import display_path, path_below
+from pyswarm.cli.projects.mounts.volume_contents import VolumeContents, file_name_in
 from pyswarm.cli.projects.mounts.volume_names import SLOT, replica_volume_name
+from pyswarm.common.specs.folder_manifest import AUTHOR_LABEL, SOLE_USER_LABEL
 from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL, SEED_DIGEST_LABEL
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.object_name import stack_service_name
 
-_OMITTED_SHOWN = 3
+_COPIED_ONCE = "local files are copied once"
 _DATABASE_ALONE = (
     "is a database file in a mount of its own. SQLite writes its journal beside the file, and that is lost with the "
     "task: in WAL mode, so are recent transactions. Before you store data, move the file into a directory such as "
@@ -51,8 +59,10 @@ class _Rewriter:
         self._deployed = deployed
         self._start_empty = start_empty
         self._declarations = read_declarations(project, sources.paths)
-        self._layout = lay_out(project.name, self._declarations, sources, deployed)
         self._declared_volumes = Section(project.tree, "").section("volumes")
+        named = (mount for mount in self._declarations.mounts if mount.syntax is Syntax.NAMED)
+        bound = {mount.container.service for mount in named if self._is_single_node(mount.source)}
+        self._layout = lay_out(project.name, self._declarations, sources, deployed, bound=bound)
         self._by_container: dict[str, list[DeclaredMount]] = {}
         for mount in self._declarations.mounts:
             self._by_container.setdefault(mount.container.path, []).append(mount)
@@ -63,6 +73,9 @@ class _Rewriter:
             for path, mounts in self._layout.mounts.items()
             if self._layout.decisions[path].kind is MountKind.FILES
         }
+        masks = {path: self._masked_paths(path) for path in self._layout.mounts}
+        self._contents = VolumeContents(project.name, self._layout, sources, masks)
+        self._merges: dict[tuple[str, str], Merge] = {}
         self._builds: dict[str, ImageBuild] = {}
         self._new_volumes: dict[str, Node] = {}
         self._seeds: dict[str, tuple[str, str]] = {}
@@ -82,7 +95,7 @@ class _Rewriter:
             if path not in self._layout.decisions and not path.startswith("/") and not self._project.inactive_services:
                 self._warnings.ignore(location, f"{OVERRIDE_KEY} for {display_path(path)}", "no service mounts it")
         project = replace(self._project, tree=tree, warnings=(*self._project.warnings, *self._warnings.lines()))
-        return MountPlan(project, tuple(self._builds.values()), tuple(self._rows), tuple(self._uploads))
+        return MountPlan(project, tuple(self._builds.values()), tuple(self._rows), tuple(self._uploads), self._merges)
 
     def _masked_paths(self, path: str) -> set[str]:
         """Return the paths in a source over which every container that mounts it has a volume or a tmpfs."""
@@ -130,16 +143,18 @@ class _Rewriter:
     def _files_mount(self, mount: DeclaredMount, image: ShippedImage) -> Node:
         self._builds.setdefault(image.build.name, image.build)
         shipment, reason = self._shipments[mount.path], self._layout.decisions[mount.path].reason
-        if shipment.env_files:
-            reason += f"; with {', '.join(shipment.env_files)}, which git ignores"
-        if shipment.omitted:
-            more = len(shipment.omitted) - _OMITTED_SHOWN
-            reason += f"; without {', '.join(shipment.omitted[:_OMITTED_SHOWN])}" + f" and {more} more" * (more > 0)
+        if reason == PRIVATE_COPY:
+            predicate = (
+                "is writable, but stays a private copy for each task, so that its services can spread. What a task "
+                f"writes there ends with it. Add `:ro`, or to keep writes on one node, "
+                f"{override_remedy(mount.path, MountKind.MERGE)}."
+            )
+            self._warnings.add(location_of(mount.path, self._declarations), display_path(mount.path), predicate)
+        reason += describe_ignored(env_files=shipment.env_files, omitted=shipment.omitted)
         if mount.is_writable and len({other.container.path for other in self._layout.mounts[mount.path]}) > 1:
             reason += "; other services do not see what it writes"
-        if mount.path.startswith("~") and shipment.source.content:
-            predicate = "is uploaded from your home directory to the cluster"
-            self._warnings.add(mount.node.location, mount.path, predicate)
+        if shipment.source.content:
+            self._warn_of_home_directory(mount.path, mount.node.location)
         if shipment.source.type is FileType.MISSING:
             similar = shipment.source.similar_path
             remedy = f"Did you mean {display_path(similar)}?" if similar else "Create it, or correct the path."
@@ -148,6 +163,10 @@ class _Rewriter:
         self._add_row(mount, MountKind.FILES, reason, image.build.name)
         entries: dict[str, _Value] = {"type": "image", "source": image.build.name, "image": {"subpath": image.subpath}}
         return _mount_node(mount, {**entries, WRITABLE_KEY: not mount.read_only})
+
+    def _warn_of_home_directory(self, path: str, at: FilePosition) -> None:
+        if path.startswith("~"):
+            self._warnings.add(at, path, "is uploaded from your home directory to the cluster")
 
     def _nested_data(self, mount: DeclaredMount) -> Iterator[Node]:
         """Yield mounts for the data that lies inside a mount's source but is not in its image or volume."""
@@ -163,7 +182,8 @@ class _Rewriter:
             target = f"{mount.target.rstrip('/')}/{relative}"
             is_included = location.subpath and (not is_shipped or paths.below(location.volume.path, mount.path))
             is_hidden = any(target == other or path_below(target, other) for other in inner_targets)
-            if not is_included and not is_hidden and not (is_shipped and self._is_private(path)):
+            has_files = is_shipped or self._contents.division(mount.path).has_files
+            if not is_included and not is_hidden and not (has_files and self._is_private(path)):
                 yield self._data_mount(mount, path, target)
 
     def _is_private(self, path: str) -> bool:
@@ -179,20 +199,40 @@ class _Rewriter:
         seed, content = self._seeds[volume.name]
         mount = replace(mount, source=display_path(path), target=target) if path != mount.path else mount
         is_single_node = not mount.container.is_global
-        reason = f"{self._layout.decisions[path].reason}; {content}" + "; a copy on each node" * (not is_single_node)
+        subpath = file_name_in(volume) if volume.is_file else location.subpath
+        merged = self._plan_merge(path, volume, subpath) if location.is_merged else None
+        reason = f"{self._layout.decisions[path].reason}; {content}" if merged is None else merged
+        reason += "; a copy on each node" * (not is_single_node)
         if location.is_file and not mount.read_only and self._is_database(path):
             reason += "; a journal beside it is not kept"
             if not volume.is_deployed:  # later, mounting the directory instead would leave the data behind
                 self._warnings.add(mount.node.location, display_path(path), _DATABASE_ALONE)
-        self._add_row(mount, MountKind.DATA, reason, volume.name)
+        self._add_row(mount, MountKind.DATA if merged is None else MountKind.MERGE, reason, volume.name)
         options: dict[str, _Value] = {
             # A bind mount hides what the image has at its target.
             "nocopy": True,
-            "subpath": file_name_in(volume) if volume.is_file else location.subpath,
+            "subpath": subpath,
             "create_subpath": bool(location.subpath) and not location.is_file,
         }
         entries: dict[str, _Value] = {"type": "volume", "source": volume.name, "volume": options, SEED_KEY: seed}
         return _mount_node(mount, {**entries, SINGLE_NODE_KEY: is_single_node, EXCLUSIVE_KEY: mount.is_exclusive})
+
+    def _plan_merge(self, path: str, volume: DataVolume, subpath: str) -> str | None:
+        """Add the image with a path's files, and return what the plan says about it; None if it needs no image."""
+        key, at = (volume.name, subpath), location_of(path, self._declarations)
+        mounted = (mount for mount in self._deployed.mounts if (mount.source, mount.subpath) == key)
+        was_merged = key in self._deployed.merged or any(mount.merge_image for mount in mounted)
+        if (build := self._contents.merge_image(path, at, was_merged=was_merged)) is None:
+            return None
+        self._builds[build.name], self._merges[key] = build, Merge(display_path(path), build.name)
+        division = self._contents.division(path)
+        if division.has_files:
+            self._warn_of_home_directory(path, at)
+        reason = "your edits are merged, and what programs write stays"
+        if self._seeds[volume.name][1] == _COPIED_ONCE:
+            reason += "; local data is copied once"
+        omitted = [entry.path for entry in division.omitted if is_content(entry)]
+        return reason + describe_ignored(env_files=env_files_in(division.sent), omitted=sorted(omitted))
 
     def _is_database(self, path: str) -> bool:
         source = self._sources.by_path.get(path)
@@ -200,7 +240,7 @@ class _Rewriter:
 
     def _declare_data_volume(self, volume: DataVolume) -> None:
         source, at = self._sources.by_path.get(volume.path), location_of(volume.path, self._declarations)
-        digest = source.digest if source else ""
+        digest = source.digest if source and not volume.is_mergeable else ""
         deployed = next((mount for mount in self._deployed.mounts if mount.source == volume.name), None)
         if volume.name in self._deployed.volumes:
             # A volume is listed as soon as its first task is assigned, and that task may still need the seed.
@@ -208,25 +248,29 @@ class _Rewriter:
             first_digest = deployed.volume.labels.get(SEED_DIGEST_LABEL, "") if deployed and deployed.volume else digest
             if digest not in ("", first_digest):
                 self._warn_of_changed_seed(volume, at)
-            digest = first_digest
-        elif seed := seed_of(
-            self._project.name, volume, self._layout, self._sources, at, start_empty=self._start_empty
-        ):
+            digest = "" if volume.is_mergeable else first_digest
+        elif seed := self._contents.seed(volume, at, start_empty=self._start_empty):
             self._builds[seed.build.name] = seed.build
             self._uploads += [seed.upload] if seed.upload else []
             self._seeds[volume.name] = (
                 seed.build.name,
-                "starts empty" if seed.is_empty else "local files are copied once",
+                "starts empty" if seed.is_empty else _COPIED_ONCE,
             )
         else:
             self._seeds[volume.name] = "", "starts empty"
-        self._declare_volume(volume.name, at, {OWNER_LABEL: OWNER_CONTAINER, SEED_DIGEST_LABEL: digest})
+        labels: dict[str, _Value] = {OWNER_LABEL: OWNER_CONTAINER, SEED_DIGEST_LABEL: digest}
+        if volume.is_mergeable:
+            # The first deploy's author stays, so that a deploy from another checkout restarts nothing.
+            author = deployed.volume.labels.get(AUTHOR_LABEL) if deployed and deployed.volume else ""
+            labels[AUTHOR_LABEL] = author or ":".join(map(str, self._sources.author))
+            labels[SOLE_USER_LABEL] = len({(w.image, w.user) for w in self._layout.writers_of(volume)}) == 1
+        self._declare_volume(volume.name, at, labels)
 
     def _warn_of_changed_seed(self, volume: DataVolume, at: FilePosition) -> None:
         predicate = (
             f"has changed, but the change is not deployed: it is data, and the volume {volume.name} is never "
-            "overwritten. Copy files with `pyswarm service cp`. If no service writes there, "
-            f"{override_remedy(volume.path, MountKind.FILES)}."
+            "overwritten. To deploy your edits and keep what programs write, "
+            f"{override_remedy(volume.path, MountKind.MERGE)}."
         )
         self._warnings.add(at, display_path(volume.path), predicate)
 

@@ -3,7 +3,8 @@
 import hashlib
 import os
 import stat
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -18,15 +19,20 @@ from pyswarm.cli.projects.mounts.declarations import read_declarations
 from pyswarm.cli.projects.mounts.git_status import GitStatus, IgnoreState
 from pyswarm.cli.projects.mounts.model import MountKind
 from pyswarm.cli.projects.mounts.paths import ProjectPaths
+from pyswarm.cli.projects.mounts.volume_names import path_of_volume
 
 _EXPECTED_DATA = ("data", "uploads")
 _SQLITE_MAGIC = b"SQLite format 3\0"
+_SAMPLE_BYTES = 512
 _HASHED_BYTES_MAX = 4 * 1024**2
 """Beyond this, a source's digest covers only names and sizes. It serves for a warning, and every `up` computes it."""
 
 
-def inspect_sources(project: Project) -> Sources:
-    """Take a snapshot of the local paths that the project mounts. Raises InvalidStackFile."""
+def inspect_sources(project: Project, volumes: Iterable[str] = ()) -> Sources:
+    """Take a snapshot of the local paths that the project mounts. Raises InvalidStackFile.
+
+    The paths of these merged `volumes` are included, if they lie inside a mounted one.
+    """
     directory = Path(os.path.realpath(project.directory))
     candidates = (project.directory, str(directory), project.environment.get("PWD", ""))
     aliases = tuple(Path(path).as_posix() for path in candidates if path and Path(os.path.realpath(path)) == directory)
@@ -34,6 +40,8 @@ def inspect_sources(project: Project) -> Sources:
     declarations, git = read_declarations(project, paths), GitStatus(directory)
     writable = {mount.path for mount in declarations.mounts if mount.is_writable}
     pending = [*(mount.path for mount in declarations.mounts if mount.path), *declarations.overrides]
+    deployed = [found[0] for name in volumes if (found := path_of_volume(project.name, name))]
+    pending += [path for path in deployed if any(paths.below(path, mounted) for mounted in pending)]
     sources: dict[str, Source] = {}
     while pending:
         path = pending.pop()
@@ -42,7 +50,8 @@ def inspect_sources(project: Project) -> Sources:
         sources[path] = _inspect(path, Path(paths.absolute(path)), git)
         if path in writable:
             pending += (paths.join(path, relative) for relative in embedded_data(sources[path]))
-    return Sources(directory, paths, sources)
+    status = directory.stat()
+    return Sources(directory, paths, sources, (status.st_uid, status.st_gid))
 
 
 def _inspect(path: str, location: Path, git: GitStatus) -> Source:
@@ -59,7 +68,15 @@ def _inspect(path: str, location: Path, git: GitStatus) -> Source:
     file_type, tracked = _type_of(status), git.tracked_paths(real)
     ignore = git.ignore_state(real, is_directory=file_type is FileType.DIRECTORY)
     is_ignored = ignore.is_ignored and real.as_posix() not in tracked
-    source = Source(path=path, location=real, type=file_type, is_ignored=is_ignored)
+    source = Source(
+        path=path,
+        location=real,
+        type=file_type,
+        is_ignored=is_ignored,
+        is_in_repository=git.is_versioned(real, tracked),
+        owner=(status.st_uid, status.st_gid),
+        mode=0 if sys.platform == "win32" else status.st_mode,
+    )
     if file_type is FileType.DIRECTORY:
         entries = tuple(_Scanner(real, tracked).scan(ignore._replace(is_ignored=False) if is_ignored else ignore))
         source = replace(source, entries=entries)
@@ -171,10 +188,18 @@ def _file_entry(path: str, location: str, status: os.stat_result, *, is_tracked:
         is_tracked=is_tracked,
         is_ignored=is_ignored,
         size_bytes=status.st_size,
-        is_database=names.is_database_file(location) or names.name_of(location) in names.DATABASE_MARKERS,
+        is_database=names.name_of(location) in names.DATABASE_MARKERS or _is_database_file(location, is_tracked),
         is_private=not status.st_mode & stat.S_IROTH,
         unreadable=_unreadable(location, status),
     )
+
+
+def _is_database_file(location: str, is_tracked: bool) -> bool:
+    """Git also tracks text with such a name, for example a name server's `example.com.db`."""
+    if not names.is_database_file(location) or not is_tracked:
+        return names.is_database_file(location)
+    start = _read(Path(location), _SAMPLE_BYTES) if os.path.isfile(location) else b""
+    return not start or b"\0" in start
 
 
 def _unreadable(location: str, status: os.stat_result) -> str:

@@ -29,6 +29,10 @@ def data_volume_name(stack: str, path: str, *, is_file: bool) -> str:
     return f"{stack}_{kind}-{short_hash(path)}.{slug(path)}"
 
 
+def is_data_volume_name(stack: str, name: str) -> bool:
+    return re.fullmatch(rf"{re.escape(stack)}_(dir|file)([.-].*)?", name) is not None
+
+
 def path_of_volume(stack: str, name: str) -> tuple[str, bool] | None:
     """Return the path that a volume replaces and whether that is a file, or None if the name does not tell."""
     match = _NAME.fullmatch(name.removeprefix(f"{stack}_")) if name.startswith(f"{stack}_") else None

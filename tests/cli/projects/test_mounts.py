@@ -2,96 +2,23 @@
 
 import json
 import os
-import subprocess
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import pytest
+from lib.project_mounts import Folder, Planned
+from msgspec.structs import replace
 
-from pyswarm.cli.projects.build_inputs import read_inputs, read_recipe
-from pyswarm.cli.projects.builds import ImageBuild
-from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
-from pyswarm.cli.projects.mounts import DeployedMounts, Upload, file_images, inspect_sources, plan_mounts, sources
+from pyswarm.cli.projects.loading import ProjectOptions, load_project
+from pyswarm.cli.projects.mounts import DeployedMounts, Upload, file_images, sources
+from pyswarm.cli.projects.mounts.volume_contents import is_seed_image
 from pyswarm.cli.projects.mounts.volume_names import data_volume_name, path_of_volume
 from pyswarm.cli.projects.pipeline import translate_project
-from pyswarm.common.dockerfile.patterns import walk
+from pyswarm.common.specs.folder_manifest import AUTHOR, AUTHOR_LABEL, SOLE_USER_LABEL, Origin
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.spec import Mount, mounts_of
 from pyswarm.proto.model.states import MountType
-
-
-class Planned:
-    def __init__(self, folder: Path, deployed: DeployedMounts, *, start_empty: bool) -> None:
-        project = load_project(ProjectOptions(files=(str(folder / "compose.yaml"),)))
-        self.plan = plan_mounts(project, inspect_sources(project), deployed, start_empty=start_empty)
-        self.stack = parse_project(self.plan.project)
-        self.mounts = {
-            f"{spec.name.removeprefix('shop_')}:{mount.target}": mount
-            for spec in self.stack.services
-            for mount in mounts_of(spec.task_template)
-        }
-        self.kinds = [row.kind for row in self.plan.rows]
-
-    def running(self) -> DeployedMounts:
-        mounts = tuple(mount for mount in self.mounts.values() if mount.type is MountType.VOLUME and mount.source)
-        return DeployedMounts(frozenset(mount.source for mount in mounts), mounts)
-
-    def after_down(self) -> DeployedMounts:
-        return DeployedMounts(self.running().volumes)
-
-    def build(self, key: str) -> ImageBuild:
-        mount = self.mounts[key]
-        return next(build for build in self.plan.builds if build.name in (mount.source, mount.seed_image))
-
-    def digest(self, key: str) -> str:
-        return read_inputs(read_recipe(self.build(key)), {}).digest
-
-    def sent(self, key: str) -> set[str]:
-        """Return the files in the image or seed of a mount."""
-        build = self.build(key)
-        top = Path(build.context)
-
-        def children(path: str) -> list[tuple[str, bool]]:
-            return [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in os.scandir(top / path)]
-
-        return {path for path in walk(children, without=build.ignored or ()) if not (top / path).is_dir()}
-
-
-class Folder:
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        path.mkdir()
-
-    def write(self, files: Mapping[str, str]) -> None:
-        """A name that ends with a slash is an empty directory."""
-        for name, text in files.items():
-            (self.path / name if name.endswith("/") else (self.path / name).parent).mkdir(parents=True, exist_ok=True)
-            if not name.endswith("/"):
-                (self.path / name).write_text(text)
-
-    def track(self, files: Mapping[str, str]) -> None:
-        self.write(files)
-        for arguments in (["init", "-q"], ["add", "-f", *files]):
-            subprocess.run(["git", *arguments], cwd=self.path, check=True)
-
-    def plan(
-        self,
-        deployed: DeployedMounts | None = None,
-        *,
-        start_empty: bool = False,
-        top: Mapping[str, Any] | None = None,
-        **services: list[Any] | dict[str, Any],
-    ) -> Planned:
-        """Each service is its list of mounts, or its keys. Without services, the file is left as it is."""
-        if services:
-            entries = {
-                name: {"image": "registry.test/app", **({"volumes": keys} if isinstance(keys, list) else keys)}
-                for name, keys in services.items()
-            }
-            self.write({"compose.yaml": json.dumps({"services": entries, **(top or {})})})
-        return Planned(self.path, deployed or DeployedMounts(), start_empty=start_empty)
 
 
 @pytest.fixture
@@ -101,59 +28,127 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Folder:
     return Folder(tmp_path / "shop")
 
 
+# A mount, the project's files, the mount's kind, and those of the files that each deploy sends.
 CASES = [
-    ("./site:/www", {}, "data"),
-    ("./site:/www", {"site/": ""}, "data"),
-    ("./site:/www", {"site/.gitkeep": "", "site/README.md": "x"}, "data"),
-    ("./site:/www", {"site/index.html": "x", ".gitignore": "site/"}, "data"),
-    ("./site:/www", {"site/index.html": "x", "site/.gitignore": "*"}, "data"),
-    ("./site:/www", {"site/index.html": "x", "site/a.png": "x", "site/b.png": "x", "site/c.png": "x"}, "files"),
-    ("./dist:/www", {"dist/index.html": "x", ".gitignore": "dist"}, "files"),
-    ("./certs:/certs:ro", {"certs/a.pem": "x", ".gitignore": "certs"}, "files"),
-    ("./conf.d:/etc/mysql/conf.d:ro", {}, "files"),
-    ("./data:/srv", {"data/main.py": "x"}, "data"),
-    ("./data:/srv:ro", {"data/x": "x"}, "data"),
-    ("./pg:/srv", {"pg/PG_VERSION": "16", "pg/postgresql.conf": "x"}, "data"),
-    ("./config:/config", {"config/app.yaml": "x", "config/home.db": "x"}, "data"),
-    ("./config:/config", {"config/app.yaml": "x"}, "files"),
-    ("./store:/srv", {"store/users.json": "x"}, "data"),
-    (".:/data", {"server.properties": "x"}, "data"),
-    ("./zigbee:/app/data", {"zigbee/configuration.yaml": "x"}, "data"),
-    ("./boards:/var/lib/grafana/dashboards", {"boards/a.json": "x"}, "files"),
-    ("./app:/data", {"app/main.py": "x"}, "files"),
-    ("./db:/docker-entrypoint-initdb.d", {"db/init.sql": "x"}, "files"),
-    ("./db:/app/db", {"db/schema.rb": "x"}, "files"),
-    ("./data/nginx:/etc/nginx/sites", {"data/nginx/default": "x"}, "files"),
-    ("./nginx.conf:/etc/nginx/nginx.conf", {"nginx.conf": "x"}, "files"),
-    ("./.env.db:/app/.env", {".env.db": "A=1", ".gitignore": ".env*"}, "files"),
-    ("./app.db:/app.db", {"app.db": "x"}, "data"),
-    ("./app.db:/app.db:ro", {"app.db": "x"}, "files"),
-    ("./main:/main", {"main": "SQLite format 3\0"}, "data"),
-    ("./acme.json:/etc/traefik/acme.json", {"acme.json": "{}"}, "data"),
-    ("./users.json:/users.json", {"users.json": ""}, "data"),
-    ("./app.log:/app.log", {}, "data"),
-    ("./data.ms:/data.ms", {}, "data"),
-    ("/srv/media:/media", {}, "host"),
+    ("./site:/www", {}, "data", []),
+    ("./site:/www", {"site/": ""}, "data", []),
+    ("./dags:/dags", {"dags/.gitkeep": ""}, "merge", [".gitkeep"]),
+    ("./site:/www", {"site/index.html": "x", ".gitignore": "site/"}, "data", []),
+    ("./site:/www", {"site/index.html": "x", "site/a.png": "x"}, "merge", ["index.html", "a.png"]),
+    ("./things:/things", {"things/a.bin": "x"}, "merge", ["a.bin"]),
+    ("./dist:/www", {"dist/index.html": "x", ".gitignore": "dist"}, "merge", ["index.html"]),
+    ("./certs:/certs:ro", {"certs/a.pem": "x", ".gitignore": "certs"}, "files", ["certs/a.pem"]),
+    ("./conf.d:/etc/mysql/conf.d:ro", {}, "files", []),
+    ("./data:/srv", {"data/main.py": "x", "data/app.yml": "x", "data/rows.json": "x"}, "merge", ["main.py", "app.yml"]),
+    ("./data:/srv:ro", {"data/x": "x"}, "data", []),
+    ("./pg:/srv", {"pg/PG_VERSION": "16", "pg/postgresql.conf": "x"}, "data", []),
+    ("./pg:/var/lib/postgresql/data", {"pg/.gitkeep": ""}, "data", []),
+    ("./config:/config", {"config/app.yaml": "x", "config/a.db": "x", "config/a.db-wal": "x"}, "merge", ["app.yaml"]),
+    ("./config:/config", {"config/app.yaml": "x", "config/a.log": "x", "config/acme.json": "x"}, "merge", ["app.yaml"]),
+    ("./wp-content:/wp", {"wp-content/a.php": "x", "wp-content/uploads/a.png": "x"}, "merge", ["a.php"]),
+    ("./db:/docker-entrypoint-initdb.d", {"db/init.sql": "x"}, "files", ["db/init.sql"]),
+    ("./nginx.conf:/etc/nginx/nginx.conf", {"nginx.conf": "x"}, "merge", ["nginx.conf"]),
+    ("./.env.db:/app/.env", {".env.db": "A=1", ".gitignore": ".env*"}, "merge", [".env.db"]),
+    ("./app.db:/app.db", {"app.db": "x"}, "data", []),
+    ("./app.db:/app.db:ro", {"app.db": "x"}, "files", ["app.db"]),
+    ("./main:/main", {"main": "SQLite format 3\0"}, "data", []),
+    ("./acme.json:/etc/traefik/acme.json", {"acme.json": "{}"}, "data", []),
+    ("./app.log:/app.log", {}, "data", []),
+    ("./data.ms:/data.ms", {}, "data", []),
+    ("/srv/media:/media", {}, "host", []),
 ]
 
 
 @pytest.mark.parametrize("has_git", [False, True], ids=["no git", "git"])
-@pytest.mark.parametrize(("mount", "files", "kind"), CASES)
-def test_a_source_is_classified_by_content_name_and_use(
-    folder: Folder, mount: str, files: dict[str, str], kind: str, has_git: bool
+@pytest.mark.parametrize(("mount", "files", "kind", "sent"), CASES)
+def test_what_a_service_may_write_is_a_volume_and_data_is_not_sent(
+    folder: Folder, mount: str, files: dict[str, str], kind: str, sent: list[str], has_git: bool
 ) -> None:
     if has_git:
         folder.track({"LICENSE": "x"})
     folder.write(files)
-    assert folder.plan(web=[mount]).kinds == [kind]
+    planned = folder.plan(web=[mount])
+    assert planned.kinds == [kind]
+    assert planned.sent(next(iter(planned.mounts))) == set(sent)
 
 
-def test_unknown_files_are_shipped_only_if_git_tracks_them(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
-    folder.write({"things/a.bin": "x"})
-    assert folder.plan(web=["./things:/things"]).kinds == ["data"]
-    folder.track({"things/a.bin": "x"})
+def test_what_git_tracks_is_merged_except_databases(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+    folder.track({"data/a.bin": "x", "data/app.db": "SQLite format 3\0", "data/example.com.db": "$TTL 60"})
     monkeypatch.setenv("PATH", "")
-    assert folder.plan().kinds == ["files"]
+    planned = folder.plan(web=["./data:/data"])
+    assert planned.sent("web:/data") == {"a.bin", "example.com.db"}
+    assert planned.seeded("web:/data") == {"app.db"}
+    assert not planned.plan.uploads
+
+
+def test_only_the_absence_of_a_tracked_or_unversioned_file_deletes_it(folder: Folder) -> None:
+    folder.write({"app.py": "x", "new.py": "x", ".env": "x", ".gitignore": ".env"})
+    without_git = folder.plan(web=[".:/app"]).manifest("web:/app")
+    folder.track({"app.py": "x"})
+    with_git = folder.plan().manifest("web:/app")
+
+    assert [without_git[name].origin for name in ("app.py", ".env")] == [Origin.UNVERSIONED, Origin.UNTRACKED]
+    assert [with_git[name].origin for name in ("app.py", "new.py")] == [Origin.TRACKED, Origin.UNTRACKED]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="changing an owner needs root")
+def test_owners_and_modes_are_sent_but_not_the_authors_own_id(folder: Folder) -> None:
+    folder.write({"uploads/": "", "open/": "", "src/a.py": "x", "pg/PG_VERSION": "16"})
+    for path in ("uploads", "pg", "pg/PG_VERSION"):
+        os.chown(folder.path / path, 33, 33)
+    (folder.path / "open").chmod(0o777)
+    first = folder.plan(web=["./uploads:/uploads", "./open:/open", "./src:/src", "./pg:/pg"])
+    digest = first.digest("web:/src")
+
+    assert first.manifest("web:/uploads")[""].uid == first.manifest("web:/pg")["PG_VERSION"].uid == 33
+    assert first.manifest("web:/open")[""].mode & 0o777 == 0o777
+    assert first.manifest("web:/src")["a.py"].uid == AUTHOR
+
+    for path in (".", "src", "src/a.py", "open"):
+        os.chown(folder.path / path, 1001, 1001)
+    other_checkout = folder.plan(first.running())
+    assert other_checkout.digest("web:/src") == digest
+    assert other_checkout.mounts["web:/src"].volume.labels[AUTHOR_LABEL] == "0:0"
+
+
+def test_the_authors_files_may_be_given_away_only_if_all_writers_are_alike(folder: Folder) -> None:
+    folder.write({"src/a.py": "x"})
+    alike = folder.plan(web=["./src:/src"], worker=["./src:/src"], proxy={"volumes": ["./src:/src:ro"], "user": "9"})
+    assert SOLE_USER_LABEL in alike.mounts["web:/src"].volume.labels
+    different = folder.plan(web=["./src:/src"], proxy={"volumes": ["./src:/src"], "user": "9"})
+    assert SOLE_USER_LABEL not in different.mounts["web:/src"].volume.labels
+
+
+@pytest.mark.parametrize("deploy", [{"mode": "global"}, {"replicas": 3}])
+def test_a_service_that_must_spread_keeps_a_private_copy(folder: Folder, deploy: dict[str, Any]) -> None:
+    folder.write({"src/a.py": "x"})
+    spreading = {"volumes": ["./src:/src"], "deploy": deploy}
+    planned = folder.plan(web=spreading)
+    assert planned.mounts["web:/src"].writable
+    assert "stays a private copy" in planned.stack.warnings[0]
+
+    single = folder.plan(web=["./src:/src"])
+    assert folder.plan(single.after_down(), web=spreading).kinds == ["merge"]
+    assert folder.plan(web=spreading, top={"x-pyswarm": {"./src": "merge"}}).kinds == ["merge"]
+
+
+@pytest.mark.parametrize("other", ["./uploads:/uploads", "named:/named"])
+def test_replicas_that_other_data_ties_to_a_node_share_their_folder(folder: Folder, other: str) -> None:
+    folder.write({"src/a.py": "x"})
+    web = {"volumes": ["./src:/src", other], "deploy": {"replicas": 3}}
+    assert folder.plan(web=web, top={"volumes": {"named": {}}}).kinds[0] == "merge"
+
+
+def test_a_file_that_is_committed_later_is_deployed_and_so_is_its_deletion(folder: Folder) -> None:
+    first = folder.plan(web=["./dags:/dags"])
+    folder.track({"dags/a.py": "x"})
+    added = folder.plan(first.after_down())
+    assert added.sent("web:/dags") == {"a.py"}
+
+    (folder.path / "dags/a.py").unlink()
+    (folder.path / "dags").rmdir()
+    assert folder.plan(added.running()).manifest("web:/dags") == {}
+    assert folder.plan(added.after_down()).manifest("web:/dags") == {}
 
 
 def test_every_spelling_of_a_path_is_one_volume(folder: Folder) -> None:
@@ -176,16 +171,19 @@ def test_volume_names_are_fixed_valid_and_distinct() -> None:
 
 
 @pytest.mark.parametrize("path", ["site", "my site"])
-def test_data_stays_data_whatever_a_later_checkout_holds(folder: Folder, path: str) -> None:
-    first = folder.plan(web=[f"./{path}:/www"])
+def test_a_volume_of_an_earlier_release_is_merged_only_on_request(folder: Folder, path: str) -> None:
+    first = folder.plan(web=[f"./{path}:/www"], top={"x-pyswarm": {f"./{path}": "data"}})
+    assert AUTHOR_LABEL not in first.mounts["web:/www"].volume.labels
     folder.track({f"{path}/index.php": "x"})
 
-    running, after_down = folder.plan(first.running()), folder.plan(first.after_down())
+    running, after_down = folder.plan(first.running(), web=[f"./{path}:/www"]), folder.plan(first.after_down())
 
     assert running.stack.services == first.stack.services
     assert "the change is not deployed" in running.stack.warnings[0]
     assert after_down.mounts["web:/www"].source == first.mounts["web:/www"].source
     assert not after_down.plan.builds
+    asked = folder.plan(first.running(), web=[f"./{path}:/www"], top={"x-pyswarm": {f"./{path}": "merge"}})
+    assert asked.sent("web:/www") == {"index.php"}
 
 
 def test_only_the_override_turns_data_into_files(folder: Folder) -> None:
@@ -222,8 +220,8 @@ def test_an_included_files_overrides_are_relative_to_it(folder: Folder) -> None:
 
 def test_a_seed_is_kept_unchanged_and_an_edit_is_reported(folder: Folder) -> None:
     folder.track({"data/a.csv": "1", "data/.gitkeep": ""})
-    first = folder.plan(web=["./data:/data"])
-    assert first.sent("web:/data") == {"a.csv"}
+    first = folder.plan(web=["./data:/data"], top={"x-pyswarm": {"./data": "data"}})
+    assert first.seeded("web:/data") == {"a.csv"}
     assert not first.plan.uploads
 
     folder.write({"data/local": "x"})
@@ -246,9 +244,10 @@ def test_untracked_data_needs_a_confirmation_or_is_left_out(folder: Folder) -> N
     planned, empty = folder.plan(web=["./data:/data"]), folder.plan(start_empty=True)
 
     assert planned.plan.uploads == (Upload("./data", "shop_dir.data", 2, 5),)
-    assert planned.sent("web:/data") == {"a.csv", "pg/base/1", "pg/base/2"}
+    assert planned.seeded("web:/data") == {"pg/base/1", "pg/base/2"}
     assert not empty.plan.uploads
-    assert empty.sent("web:/data") == {"a.csv"}
+    assert not empty.seeded("web:/data")
+    assert planned.sent("web:/data") == empty.sent("web:/data") == {"a.csv"}
 
 
 def test_a_state_file_is_the_only_file_of_its_volume(folder: Folder) -> None:
@@ -257,10 +256,10 @@ def test_a_state_file_is_the_only_file_of_its_volume(folder: Folder) -> None:
 
     database = planned.mounts["web:/srv/app.db"]
     assert (database.source, database.subpath) == ("shop_file.app.db", "app.db")
-    assert planned.sent("web:/srv/app.db") == {"app.db"}
+    assert planned.seeded("web:/srv/app.db") == {"app.db"}
     assert len(planned.plan.uploads) == 1
     assert "--chmod=600" in (planned.build("web:/acme.json").dockerfile_text or "")
-    assert folder.plan(start_empty=True).sent("web:/srv/app.db") == set()
+    assert folder.plan(start_empty=True).seeded("web:/srv/app.db") == set()
 
 
 @pytest.mark.parametrize("files", [{}, {"nginx.conf/": ""}])
@@ -270,14 +269,34 @@ def test_a_missing_configuration_file_is_refused(folder: Folder, files: dict[str
         folder.plan(web=["./nginx.conf:/etc/nginx/nginx.conf"])
 
 
-def test_a_folder_that_one_service_writes_and_another_reads_is_data_unless_it_is_code(folder: Folder) -> None:
-    folder.track({"site/index.html": "x", "src/index.php": "x"})
-    planned = folder.plan(app=["./site:/site", "./src:/src"], web=["./site:/site:ro", "./src:/src:ro"])
+def test_services_that_mount_one_folder_share_its_volume(folder: Folder) -> None:
+    folder.track({"src/index.php": "x"})
+    planned = folder.plan(app=["./src:/src"], web={"volumes": ["./src:/src:ro"], "deploy": {"replicas": 2}})
 
-    assert planned.kinds == ["data", "files"] * 2
-    assert planned.mounts["app:/site"].seed_image == planned.mounts["web:/site"].seed_image != ""
-    assert planned.mounts["app:/src"].writable
-    assert not planned.mounts["web:/src"].writable
+    assert planned.mounts["app:/src"] == replace(planned.mounts["web:/src"], read_only=False)
+    assert planned.mounts["web:/src"].single_node
+
+
+def test_a_path_inside_a_merged_folder_has_an_image_of_its_own(folder: Folder) -> None:
+    folder.track({"app.py": "x", "static/a.css": "x", "nginx/site.conf": "x", "mime.types": "x"})
+    proxy = ["./static:/static:ro", "./media:/media:ro", "./nginx:/etc/nginx/conf.d:ro", "./mime.types:/mime.types:ro"]
+    planned = folder.plan(web=[".:/app"], proxy=proxy)
+    before = planned.digest("proxy:/static")
+
+    assert planned.kinds == ["merge", "merge", "data", "files", "files"]
+    assert (planned.mounts["proxy:/media"].source, planned.mounts["proxy:/media"].subpath) == ("shop_dir", "media")
+    assert planned.sent("web:/app") >= {"app.py", "static/a.css", "nginx/site.conf"}
+    folder.write({"app.py": "edited"})
+    assert planned.digest("proxy:/static") == before
+
+
+def test_a_folder_with_its_own_volume_is_still_merged_after_its_mount_is_removed(folder: Folder) -> None:
+    folder.track({"app.py": "x", "static/a.css": "x"})
+    first = folder.plan(proxy=["./static:/static"])
+    planned = folder.plan(first.after_down(), web=[".:/app"])
+
+    assert planned.sent("web:/app/static") == {"a.css"}
+    assert "static/a.css" not in planned.sent("web:/app")
 
 
 def test_nested_data_stays_where_it_was_first_deployed(folder: Folder) -> None:
@@ -309,10 +328,11 @@ def test_a_database_file_that_is_mounted_alone_gets_a_warning_until_it_is_deploy
 def test_configuration_inside_a_data_directory_is_shipped(folder: Folder) -> None:
     folder.write({"data/nginx.conf": "x", "data/cert.pem": "x"})
     planned = folder.plan(app=["./data:/data"], web=["./data/nginx.conf:/nginx.conf:ro", "./data/cert.pem:/c.pem:ro"])
-    assert planned.kinds == ["data", "files", "data"]
+    assert planned.kinds == ["merge", "files", "merge"]
+    assert planned.mounts["web:/c.pem"].source == "shop_dir.data"
 
 
-def test_the_project_directory_is_shipped_without_its_data_and_ignored_files(folder: Folder) -> None:
+def test_the_project_directory_is_sent_without_its_data_and_ignored_files(folder: Folder) -> None:
     folder.track({"app.js": "x", ".gitignore": "node_modules\ndist\n.env\n*.pem\n*.db\npg\n"})
     folder.write(dict.fromkeys(["node_modules/a/b.js", "dist/a.js", "id.pem", "app.db", "app.db-wal", "new.js"], "x"))
     folder.write({".env": "", "data/a": "x", "pg/PG_VERSION": "16", "__pycache__/a.pyc": "x"})
@@ -321,7 +341,10 @@ def test_the_project_directory_is_shipped_without_its_data_and_ignored_files(fol
     planned = folder.plan(web=[".:/app"], db=["./pg:/var/lib/postgresql/data"])
 
     assert planned.sent("web:/app") == {".env", ".gitignore", "app.js", "compose.yaml", "dist/a.js", "new.js"}
-    assert [key for key in planned.mounts if key.startswith("web")] == ["web:/app", "web:/app/app.db", "web:/app/data"]
+    assert planned.seeded("web:/app") == {"app.db", "app.db-wal", "data/a"}
+    assert "data" in planned.manifest("web:/app")
+    assert [key for key in planned.mounts if key.startswith("web")] == ["web:/app"]
+    assert planned.mounts["db:/var/lib/postgresql/data"].source == "shop_dir.pg"
     assert "with .env, which git ignores; without id.pem, node_modules" in planned.plan.rows[0].reason
     included = folder.plan(web=[".:/app"], top={"x-pyswarm": {"./node_modules": "files"}})
     assert "node_modules/a/b.js" in included.sent("web:/app")
@@ -329,7 +352,7 @@ def test_the_project_directory_is_shipped_without_its_data_and_ignored_files(fol
 
 def test_data_inside_shipped_code_is_mounted_also_from_a_checkout_that_lacks_it(folder: Folder) -> None:
     folder.write({"app.py": "x", "app.db": "x"})
-    first = folder.plan(web=[".:/app"])
+    first = folder.plan(web=[".:/app"], top={"x-pyswarm": {".": "files"}})
     (folder.path / "app.db").unlink()
     folder.write({".gitignore": "/data\n"})
 
@@ -339,7 +362,7 @@ def test_data_inside_shipped_code_is_mounted_also_from_a_checkout_that_lacks_it(
 def test_untracked_storage_inside_configuration_or_code_is_data(folder: Folder) -> None:
     folder.write(dict.fromkeys(["mqtt/config/a.conf", "mqtt/data/a", "src/a.php", "src/data/a.json"], "x"))
     folder.write({"src/public/uploads/a.png": "x"})
-    planned = folder.plan(web=["./mqtt:/mqtt", "./src:/src"])
+    planned = folder.plan(web=["./mqtt:/mqtt", "./src:/src"], top={"x-pyswarm": {"./mqtt": "files", "./src": "files"}})
 
     assert [row.target for row in planned.plan.rows if row.kind == "data"] == ["/mqtt/data", "/src/public/uploads"]
 
@@ -352,7 +375,7 @@ def test_a_parent_directory_does_not_ship_the_projects_data(folder: Folder) -> N
 
 def test_an_edit_changes_only_the_images_of_the_services_that_mount_the_file(folder: Folder) -> None:
     folder.write({f"conf/{number} [$x].conf": "x" for number in range(20)})
-    mounts = [f"./conf/{number} [$$x].conf:/{number}" for number in range(20)]
+    mounts = [f"./conf/{number} [$$x].conf:/{number}:ro" for number in range(20)]
     planned = folder.plan(a=mounts[:19], b=mounts[19:], c=mounts[19:])
     before = planned.digest("a:/0"), planned.digest("b:/19")
 
@@ -368,7 +391,7 @@ def test_an_edit_changes_only_the_images_of_the_services_that_mount_the_file(fol
 def test_links_and_sources_outside_the_project_are_followed(folder: Folder) -> None:
     folder.write({"../shared/real.conf": "x", "../shared/other": "x", "../home/.app/a.conf": "x"})
     (folder.path / "app.conf").symlink_to("../shared/real.conf")
-    planned = folder.plan(web=["./app.conf:/app.conf", "~/.app:/home:ro"])
+    planned = folder.plan(web=["./app.conf:/app.conf:ro", "~/.app:/home:ro"])
 
     assert planned.sent("web:/app.conf") == {planned.mounts["web:/app.conf"].subpath} == {"real.conf"}
     assert planned.sent("web:/home") == {"a.conf"}
@@ -435,6 +458,6 @@ def test_a_missing_read_only_directory_gets_a_warning_with_the_closest_name(fold
 def test_seed_images_are_told_from_the_other_images_by_name(folder: Folder):
     folder.write({"data/rows": "a", "seed/index.html": "b"})
     planned = folder.plan(web=["./data:/data", "./seed:/www:ro"])
-    assert file_images.is_seed_image("shop", f"{planned.build('web:/data').name}:latest")
-    assert not file_images.is_seed_image("shop", f"{planned.build('web:/www').name}:latest")
-    assert not file_images.is_seed_image("shop", "shop_seed-db:latest")
+    assert is_seed_image("shop", f"{planned.build('web:/data').name}:latest")
+    assert not is_seed_image("shop", f"{planned.build('web:/www').name}:latest")
+    assert not is_seed_image("shop", "shop_seed-db:latest")

@@ -1,0 +1,133 @@
+"""Find the files that both a project's author and its programs have changed, and let the user choose before a deploy.
+
+A choice is stored with the volume, where the node's merge and later deploys find it.
+"""
+
+import asyncio
+import os
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import click
+from msgspec import Struct
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.stack_volumes import StackVolume, query_folder
+from pyswarm.cli.commands.projects.options import has_terminal
+from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.projects.images import ImageStatus
+from pyswarm.cli.projects.mounts import DeployedMounts, MountPlan
+from pyswarm.common.printable import escape_line
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.v1.runtime_pb2 import FolderConflict
+
+_NAMED_MAX: Final = 10
+_NOTES: Final = {
+    FolderConflict.UNDECIDED: "Yours is deployed, and the node keeps the program's",
+    FolderConflict.LOCAL: "Yours is deployed, as chosen earlier, and the node keeps the program's",
+    FolderConflict.CLUSTER: "The program's stays, as chosen earlier. To change that, edit it and add --prefer-local",
+    FolderConflict.DATABASE: "It is a database in the volume, and is never replaced",
+}
+
+
+class Conflict(NamedTuple):
+    """`path` is in the volume, and `name` is the same file in the project."""
+
+    volume: StackVolume
+    path: bytes
+    name: str
+    winner: "FolderConflict.Winner.ValueType"
+
+
+class Conflicts(Struct, frozen=True):
+    """`problems` are warnings about the folders that could not be checked."""
+
+    files: Sequence[Conflict] = ()
+    problems: Sequence[str] = ()
+
+    @property
+    def undecided(self) -> list[Conflict]:
+        return [conflict for conflict in self.files if conflict.winner == FolderConflict.UNDECIDED]
+
+    def choices(self, answers: Mapping[str, bool], *, prefers_local: bool | None) -> dict[str, bool]:
+        """Return whether the local version wins, by name. A preference also replaces earlier choices."""
+        names = (conflict.name for conflict in self.files if conflict.winner != FolderConflict.DATABASE)
+        return dict(answers) if prefers_local is None else dict.fromkeys(names, prefers_local)
+
+    def without(self, names: Collection[str]) -> "Conflicts":
+        return Conflicts([conflict for conflict in self.files if conflict.name not in names], self.problems)
+
+    def warnings(self, *, is_planned: bool = False) -> Iterator[str]:
+        yield from self.problems
+        notes = _NOTES | {FolderConflict.UNDECIDED: "`up` would ask which version to use"} if is_planned else _NOTES
+        for winner, note in notes.items():
+            if files := [conflict for conflict in self.files if conflict.winner == winner]:
+                yield f"both you and a program have changed {_names(files)}. {note}."
+
+
+async def find_conflicts(
+    client: ControlClient, stack: str, plan: MountPlan, deployed: DeployedMounts, builds: Mapping[str, ImageStatus]
+) -> Conflicts:
+    """Ask the nodes about the folders whose files are about to change."""
+    files, problems = list[Conflict](), list[str]()
+
+    async def check(volume: StackVolume, subpath: str, source: str, manifest: bytes) -> None:
+        try:
+            status = await query_folder(client, stack, volume, subpath=subpath, manifest=manifest)
+        except SwarmError as error:
+            problems.append(
+                f"failed to check {source} for files that a program has changed too: {error.message}. "
+                "If there are any, yours are deployed, and the node keeps the program's."
+            )
+            return
+        for item in status.conflicts:
+            name = f"{source}/{os.fsdecode(item.path).removeprefix(subpath).lstrip('/')}".rstrip("/")
+            files.append(Conflict(volume, item.path, name, item.winner))
+
+    await asyncio.gather(
+        *(
+            check(volume, subpath, merge.source, builds[merge.image].manifest)
+            for (name, subpath), merge in plan.merges.items()
+            if merge.image in builds
+            and set(deployed.merged.get((name, subpath), ())) != {builds[merge.image].reference}
+            for volume in deployed.locations
+            if volume.name == name
+        )
+    )
+    return Conflicts(sorted(set(files)), problems)
+
+
+def ask_about(conflicts: Sequence[Conflict]) -> dict[str, bool]:
+    """Return whether the local version wins, by name. Raises FailedPrecondition without a terminal."""
+    if not has_terminal():
+        raise FailedPrecondition(
+            f"both you and a program have changed {_names(conflicts)}",
+            remedy="Nothing was deployed. Add --prefer-local to deploy yours, in which case the node keeps a copy of "
+            "the program's, or --prefer-cluster to leave the program's in place. The choice is remembered for each "
+            "file. `pyswarm compose cp SERVICE:PATH .` fetches the program's version.",
+        )
+    echo_stderr("The version that you do not choose is kept, and the choice is remembered for that file.")
+    names = list(dict.fromkeys(conflict.name for conflict in conflicts))
+    groups = {name: [name] for name in names} if len(names) <= _NAMED_MAX else {_names(conflicts): names}
+    choices: dict[str, bool] = {}
+    for text, group in groups.items():
+        question = escape_line(f"Both you and a program have changed {text}. Use which version?")
+        answer = click.prompt(question, type=click.Choice(["local", "cluster"]), err=True)
+        choices |= dict.fromkeys(group, answer == "local")
+    return choices
+
+
+async def record_choices(
+    client: ControlClient, stack: str, conflicts: Sequence[Conflict], local_wins: Mapping[str, bool]
+) -> None:
+    """Raises SwarmError."""
+    chosen = [conflict for conflict in conflicts if conflict.name in local_wins]
+    for volume in dict.fromkeys(conflict.volume for conflict in chosen):
+        paths = {conflict.path: local_wins[conflict.name] for conflict in chosen if conflict.volume == volume}
+        local, cluster = ([path for path in paths if paths[path] is is_local] for is_local in (True, False))
+        await query_folder(client, stack, volume, prefer_local=local, prefer_cluster=cluster)
+
+
+def _names(conflicts: Sequence[Conflict]) -> str:
+    names = list(dict.fromkeys(conflict.name for conflict in conflicts))
+    return ", ".join(names[:_NAMED_MAX]) + f" and {len(names) - _NAMED_MAX} more" * (len(names) > _NAMED_MAX)
