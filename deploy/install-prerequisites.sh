@@ -70,7 +70,10 @@ tests=(
   zstd                # unpacks lab state saved by earlier releases
 )
 # Only `make test-projects` needs these. It copies them into the images of its example projects.
-projects=(prometheus-redis-exporter python3-psycopg2 python3-redis redis-server)
+projects=(
+  apache2 libapache2-mod-php mariadb-server php-gd php-mysql prometheus-redis-exporter python3-django python3-psycopg2
+  python3-redis redis-server wordpress
+)
 # In Debian 12, Docker's client and its builder are part of docker.io, and these packages do not exist.
 split_from_docker=(docker-buildx docker-cli)
 dpkg-query --listfiles docker.io 2>/dev/null | grep -x /usr/bin/docker >/dev/null || tests+=("${split_from_docker[@]}")

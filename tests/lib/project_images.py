@@ -56,7 +56,7 @@ http {
 """
 
 
-def _account(name: str, number: int) -> tuple[tuple[str, str], ...]:
+def account_files(name: str, number: int) -> tuple[tuple[str, str], ...]:
     """Return the files that add a user to an image which starts as root."""
     return (
         ("/etc/passwd", f"root:x:0:0::/:/bin/sh\n{name}:x:{number}:{number}::/:/bin/sh\n"),
@@ -67,7 +67,7 @@ def _account(name: str, number: int) -> tuple[tuple[str, str], ...]:
 BASE_IMAGES = {
     "nginx": ImageRecipe(
         packages=("nginx",),
-        files=(*_account("nginx", 101), ("/etc/nginx/nginx.conf", _NGINX_CONF)),
+        files=(*account_files("nginx", 101), ("/etc/nginx/nginx.conf", _NGINX_CONF)),
         directories=("/var/lib/nginx",),
         command=("nginx", "-g", "daemon off;"),
         stop_signal="SIGQUIT",
@@ -75,7 +75,7 @@ BASE_IMAGES = {
     "postgres": replace(
         POSTGRES,
         paths=("/usr/bin/setpriv",),
-        files=(*_account("postgres", 999), ("/entrypoint.sh", _POSTGRES_ENTRYPOINT)),
+        files=(*account_files("postgres", 999), ("/entrypoint.sh", _POSTGRES_ENTRYPOINT)),
         user="",
         directories=(_PGDATA,),
         volumes=(_PGDATA,),
@@ -97,13 +97,13 @@ BASE_IMAGES = {
             *("python3-minimal", f"{_PYTHON}-minimal", f"lib{_PYTHON}-minimal", f"lib{_PYTHON}-stdlib"),
             *("python3-async-timeout", "python3-packaging", "python3-psycopg2", "python3-redis"),
         ),
-        files=_account("nobody", 65534),
+        files=account_files("nobody", 65534),
         command=("python3",),
     ),
     "redis": ImageRecipe(
         packages=("redis-server", "redis-tools"),
         paths=("/usr/bin/setpriv",),
-        files=(*_account("redis", 999), ("/entrypoint.sh", _REDIS_ENTRYPOINT)),
+        files=(*account_files("redis", 999), ("/entrypoint.sh", _REDIS_ENTRYPOINT)),
         directories=("/data",),
         volumes=("/data",),
         entrypoint=("/entrypoint.sh",),

@@ -1,0 +1,152 @@
+"""The same random steps under Docker Compose and under pyswarm leave the containers the same files, owners and modes.
+
+    COMPARE_SEEDS=10-19 COMPARE_STEPS=200 make test-projects OPTIONS='-k like_compose'
+
+Two services share a writable folder: `./site` for even seeds, and the project's own for odd ones. The steps leave out
+what differs on purpose: conflicts, the deletion of an untracked file in a git repository, untracked things that look
+like data, and a container user other than root, who is given the author's files.
+"""
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from lib.cluster import Cluster
+from lib.compose_hosts import boot_compose, boot_pyswarm
+from lib.docker_hosts import IMAGE, lab_with_image
+from lib.folder_steps import SERVICES, Action, Step, generate
+from lib.project_lab import Developer
+from peers.docker_api.clients import PROGRAMS
+
+from pyswarm.deploy.lab.machine import CommandFailed, LabHost
+
+_FIRST, _, _LAST = os.environ.get("COMPARE_SEEDS", "0-1").partition("-")
+SEEDS = range(int(_FIRST), int(_LAST or _FIRST) + 1)
+STEPS = int(os.environ.get("COMPARE_STEPS", "60"))
+
+SERVER = "cat /proc/sys/kernel/random/uuid > /tmp/start; httpd -f & echo $$! > /tmp/pid; wait $$!"
+LISTING = "find . -exec stat -c '%N: %F, %a, %u:%g' {} +; find . -type f -exec grep -H '' {} +"
+
+pytestmark = pytest.mark.timeout(300 + 10 * STEPS)
+
+
+@dataclass(frozen=True)
+class ComposeHost:
+    host: LabHost
+    docker: tuple[str, ...]
+
+
+class UnderCompose:
+    def __init__(self, machine: ComposeHost, name: str) -> None:
+        self._machine = machine
+        self.folder = machine.host.state / name
+        self.folder.mkdir()
+
+    def up(self) -> None:
+        self._compose("up", "-d")
+
+    def down(self) -> None:
+        self._compose("down")
+
+    def execute(self, service: str, script: str) -> str:
+        return self._compose("exec", "-T", service, "sh", "-ec", script)
+
+    def _compose(self, *arguments: str) -> str:
+        return self._machine.host.run(
+            "env", "-C", str(self.folder), *self._machine.docker, "compose", *arguments
+        ).stdout
+
+
+class UnderPyswarm:
+    def __init__(self, developer: Developer, *, has_git: bool) -> None:
+        self._developer = developer
+        self._has_git = has_git
+        self.folder = developer.folder
+
+    def up(self) -> None:
+        if self._has_git:
+            shell(self.folder, "git init -q; git add --all -- . ':!*.local'")
+        self._developer.ok("up", "--quiet")
+
+    def down(self) -> None:
+        self._developer.ok("down")
+
+    def execute(self, service: str, script: str) -> str:
+        name = f"{self._developer.name}_{service}"
+        return self._developer.cluster.pyswarm("service", "exec", name, "sh", "-ec", script, on="m1")
+
+
+@pytest.fixture(scope="module")
+def machines() -> Iterator[tuple[Cluster, ComposeHost]]:
+    with lab_with_image(hosts=2) as lab:
+        boot_pyswarm(lab, "m1")
+        yield Cluster(lab), ComposeHost(*boot_compose(lab, "m2", PROGRAMS["29"]))
+
+
+@pytest.mark.parametrize("has_git", [False, True], ids=["plain", "git"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_containers_see_what_they_see_under_compose(
+    machines: tuple[Cluster, ComposeHost], tmp_path: Path, seed: int, has_git: bool
+) -> None:
+    cluster, machine = machines
+    name, source = f"seed{seed}{'git' * has_git}", "." if seed % 2 else "./site"
+    compose = UnderCompose(machine, name)
+    ours = UnderPyswarm(Developer(cluster, tmp_path / "home", name), has_git=has_git)
+    for side in (compose, ours):
+        (side.folder / source).mkdir(exist_ok=True)
+        (side.folder / "compose.yaml").write_text(project(source))
+    try:
+        for number, step in enumerate(generate(2 * seed + has_git, STEPS, has_git=has_git)):
+            print(f"{number}: {step}")
+            for side in (compose, ours):
+                apply(step, side, source, cluster)
+            if step.action is Action.UP:
+                for service in SERVICES:
+                    actual, expected = (set(side.execute(service, LISTING).splitlines()) for side in (ours, compose))
+                    differences = {"pyswarm": sorted(actual - expected), "Compose": sorted(expected - actual)}
+                    assert actual == expected, f"{service} after step {number}: {json.dumps(differences, indent=1)}"
+    finally:
+        compose.down()
+        with suppress(CommandFailed):  # the first `up` may have failed
+            cluster.pyswarm("stack", "rm", name, on="m1")
+
+
+def project(source: str) -> str:
+    services = {
+        name: {
+            "image": IMAGE,
+            "command": ["sh", "-c", SERVER],
+            "volumes": [f"{source}:/srv/{name}"],
+            "working_dir": f"/srv/{name}",
+            "stop_grace_period": "0s",
+            "deploy": {"update_config": {"monitor": "1s"}, "restart_policy": {"condition": "any", "delay": "1s"}},
+        }
+        for name in SERVICES
+    }
+    return json.dumps({"services": services})
+
+
+def apply(step: Step, side: UnderCompose | UnderPyswarm, source: str, cluster: Cluster) -> None:
+    match step.action:
+        case Action.AUTHOR:
+            shell(side.folder / source, step.script)
+        case Action.PROGRAM:
+            side.execute(step.service, f"umask 022; {step.script}")
+        case Action.CRASH:
+            start = side.execute(step.service, "cat /tmp/start")
+            with suppress(CommandFailed):  # the command may die with its container
+                side.execute(step.service, "kill -9 $(cat /tmp/pid)")
+            cluster.until(lambda: side.execute(step.service, "cat /tmp/start") not in ("", start), "a restart", 120)
+        case Action.UP:
+            side.up()
+        case Action.DOWN:
+            side.down()
+
+
+def shell(folder: Path, script: str) -> None:
+    subprocess.run(["sh", "-ec", f"umask 022; {script}"], cwd=folder, check=True)
