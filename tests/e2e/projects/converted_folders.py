@@ -1,0 +1,96 @@
+"""Release 0.4.0 gave each task a private copy of a writable folder. The next `up` moves it into a volume."""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from lib import release
+from lib.cluster import Cluster
+from lib.folder_project import FolderProject, folder_service
+from lib.images.debian_image import push_to_lab
+from lib.own_node import busybox_image
+from lib.project_lab import Developer
+
+from pyswarm.deploy.lab.lab import Lab
+
+RELEASE = "6106a13d"
+FILES = {
+    "config/settings.yml": "first\n",
+    "config/rewritten.yml": "first\n",
+    "config/deleted.yml": "first\n",
+    "app/main.py": "first\n",
+    "data/rows": "first\n",
+}
+WRITES = """\
+cd /config; mkdir state; echo program > state/db; chown -R 33:33 state; chmod 700 state
+echo program > rewritten.yml; rm deleted.yml; echo program > /data/rows
+"""
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture
+def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    assert release.is_in_history(RELEASE), f"this clone lacks commit {RELEASE}: `git fetch --unshallow`"
+    return release.built(RELEASE, tmp_path_factory.mktemp("old"))
+
+
+@pytest.fixture
+def old_cluster(old: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    lab = Lab.create(f"c{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("c"))
+    try:
+        for host in lab.hosts.values():
+            release.install(old, host)
+        lab.start_network()
+        lab.form_cluster()
+        push_to_lab(lab, busybox_image(), "busybox:1")
+        yield Cluster(lab)
+    finally:
+        lab.down()
+
+
+def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
+    old_cluster: Cluster, old: Path, tmp_path: Path
+) -> None:
+    cluster, new = old_cluster, release.importable(release.REPOSITORY, tmp_path / "new")
+    developer = Developer(cluster, tmp_path / "home", "shop")
+    services = {
+        "web": folder_service("./config:/config", "./app:/app", "./data:/data"),
+        "worker": folder_service("./app:/app"),
+    }
+    del services["worker"]["deploy"]["placement"]
+    project = FolderProject(developer, services, FILES)
+    developer.laptop.environment["PYTHONPATH"] = str(old)
+    assert "./config:/config  shipped" in developer.ok("up", "--upload-data")
+    del developer.laptop.environment["PYTHONPATH"]
+    project.execute(WRITES)
+    project.execute("echo worker > /app/report.txt", service="worker")
+    tasks, written = project.tasks(), project.files("/config")
+
+    def check(*, edited: str) -> None:
+        assert project.files("/config") == written | {"settings.yml": edited}
+        assert project.execute("stat -c '%a %u:%g' /config/state /config/state/db") == "700 33:33\n644 33:33\n"
+        assert project.files("/data") == {"rows": "program"}
+        for service in services:
+            assert project.files("/app", service=service) == {"main.py": edited, "report.txt": "worker"}
+
+    developer.write(dict.fromkeys(("config/settings.yml", "app/main.py", "data/rows"), "second\n"))
+    for host in ("m1", "w1"):
+        assert "--discard-writes" in (error := developer.fails("up")) or "upgrade" in error.lower()
+        release.upgrade(new, cluster, host)
+        cluster.recover()
+    assert "private copy" in developer.run("up", "--dry-run").stderr
+    assert (project.tasks(), project.files("/config")) == (tasks, written)
+
+    result = developer.run("up")
+    assert (result.returncode, "what its task has written" in result.stderr) == (0, True)
+    check(edited="second")
+    assert "is unchanged" in developer.ok("up")
+    project.crash()
+    check(edited="second")
+    developer.ok("stack", "rollback", "-q", "shop")
+    check(edited="first")
+    developer.ok("down")
+    developer.ok("up")
+    check(edited="second")
