@@ -139,7 +139,7 @@ class ClusterMember:
             certificates=self._credentials.certificates, managers=lambda: pool.addresses, clock=SYSTEM_CLOCK
         )
         self._logs = LogPublisher(
-            pool=pool, runtime=runtime, tasks=agent, has_contact=self._contact.connected, relay=relay
+            pool=pool, runtime=runtime, tasks=agent, has_contact=self._contact.connected, relay=relay, paths=paths
         )
         self._has_reported_session = False
 

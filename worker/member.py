@@ -131,6 +131,7 @@ class NativeMember:
             volumes=KeptVolumes(paths.kept_volumes_file, required_volumes),
             affected_service=required_volumes.affected_service,
             has_volume=required_volumes.exists,
+            paths=paths,
             task_volumes=TaskVolumes(paths.task_volumes),
             journal=self._journal,
             reporter=self._reporter,

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, unchecked_warning, watched_until
 from pyswarm.cli.view.table import natural_key
 from pyswarm.common.rules.health import Assessment, assess, exit_cause
+from pyswarm.common.rules.host_folders import awaited_folder
 from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem
 from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, STABLE_SECONDS, is_ready
 from pyswarm.common.rules.state_reasons import update_reason
@@ -485,7 +486,8 @@ def _unplaced_reason(observation: Observation) -> str | None:
     if any(is_stopping(task, observation) for task in observation.tasks):
         return None
     for task in filterfalse(waits_for_volume_operation, observation.tasks):
-        if task.is_wanted and task.state is TaskState.PENDING and not task.node_id and task.status.err:
+        has_no_node = task.is_wanted and task.state is TaskState.PENDING and not task.node_id
+        if (has_no_node or awaited_folder(task)) and task.status.err:
             return task.status.err
     return None
 

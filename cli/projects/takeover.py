@@ -15,10 +15,10 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.common.rules.mount_claims import writes_data
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import PROJECT_LABEL
 from pyswarm.proto.model.spec import Mount, ServiceSpec, containers_of, mounts_of
 from pyswarm.proto.model.states import MountType, PublishMode
 
-PROJECT_LABEL: Final = "com.docker.compose.project"
 MACHINE_LABEL: Final = "com.pyswarm.compose.machine"
 """On a service that `migrate` has moved from Compose: the constraint that keeps it on the machine with its files."""
 

@@ -83,6 +83,9 @@ SERVED_PORTS: Final = "served-ports"
 LOST_VOLUMES: Final = "lost-volumes"
 """The node does not create a vanished `local` volume again. No task needs this; `doctor` warns without it."""
 
+HOST_FOLDERS: Final = "host-folders"
+"""The agent creates and checks the host folders of Compose projects. No task needs this."""
+
 REMOTE_BUILDS: Final = "remote-builds"
 """The agent builds and loads images for the clients of managers. No task needs this."""
 

@@ -34,7 +34,7 @@ def host_data_paths(task: TaskSpec) -> frozenset[str]:
     if not (mounts := mounts_of(task)):
         return frozenset()
     paths = (claim.key.removeprefix("path ") for claim in claims_of(mounts, {}) if claim.scope is Scope.HOST_PATH)
-    return frozenset(filter(_may_hold_data, paths))
+    return frozenset(filter(may_hold_data, paths))
 
 
 def preferred_host_paths(spec: ServiceSpec) -> frozenset[str]:
@@ -52,6 +52,6 @@ def movable_host_paths(spec: ServiceSpec) -> frozenset[str]:
     return frozenset() if any(map(is_node_local_volume, mounts_of(spec.task_template))) else preferred_host_paths(spec)
 
 
-def _may_hold_data(path: str) -> bool:
+def may_hold_data(path: str) -> bool:
     is_system = path in _SYSTEM_PATHS or posixpath.join(path, "").startswith((*_SYSTEM_DIRECTORIES, _NAMED_PIPES))
     return not is_system and not path.endswith(".sock") and not any(field in path for field in _PER_TASK_FIELDS)

@@ -11,7 +11,8 @@ from typing import Any
 from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.caller import caller_rights, visible_part
-from pyswarm.manager.api.explain.host_paths import path_checks, warnings_of
+from pyswarm.manager.api.explain.host_folders import found_folders, paths_to_survey
+from pyswarm.manager.api.explain.host_paths import docker_root_warnings, path_checks, warnings_of
 from pyswarm.manager.api.explain.older_agents import unchecked_port_warnings
 from pyswarm.manager.api.explain.privileges import NodePolicies
 from pyswarm.manager.api.explain.unsupported import unsupported_warnings
@@ -50,6 +51,7 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         checks = await asyncio.to_thread(path_checks, specs if rights.is_admin else (), snapshot.nodes())
         answers = await self._queries.query(checks)
         path_texts = [text for check in checks for text in warnings_of(check, answers)]
+        path_texts += docker_root_warnings(specs)
         not_allowed = await asyncio.to_thread(_node_policy_warnings, specs, snapshot)
         return pb.ListUnmetNeedsResponse(warnings=[*unsupported, *not_allowed, *path_texts, *volume_texts])
 
@@ -57,6 +59,11 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         snapshot = await visible_part(self._store.view, caller_rights())
         services = await asyncio.to_thread(_node_policy_exclusions, _validated_specs(request.services), snapshot)
         return pb.ListPassedOverResponse(services=services)
+
+    async def ListHostFolders(self, request: pb.ListHostFoldersRequest, context: Any) -> pb.ListHostFoldersResponse:
+        specs, snapshot = _validated_specs(request.services), self._store.view
+        answers = await self._queries.survey(await asyncio.to_thread(paths_to_survey, snapshot, specs))
+        return pb.ListHostFoldersResponse(folders=await asyncio.to_thread(found_folders, snapshot, specs, answers))
 
 
 def _validated_specs(messages: Sequence[types_pb2.ServiceSpec]) -> list[ServiceSpec]:

@@ -5,7 +5,7 @@ for an older, disconnected or slow node stays unknown.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 
 from pyswarm.common.entropy import Entropy
@@ -24,6 +24,7 @@ class _PathQuery:
     def __init__(self) -> None:
         self.awaited: set[str] = set()
         self.answers: dict[str, frozenset[str]] = {}
+        self.results: dict[str, pb.PathQueryResult] = {}
         self.has_update = asyncio.Event()
 
 
@@ -52,12 +53,30 @@ class PathQueries:
             del self._pending[query_id]
         return query.answers
 
+    async def survey(self, paths_of: Mapping[str, Collection[str]]) -> Mapping[str, pb.PathQueryResult]:
+        """Ask all these nodes, by id, which of their paths are missing or empty. Return the timely answers."""
+        query_id = self._entropy.new_id()
+        query = self._pending[query_id] = _PathQuery()
+        try:
+            for node_id, paths in paths_of.items():
+                if self._send(node_id, pb.PathQuery(id=query_id, paths=sorted(paths), with_content=True)):
+                    query.awaited.add(node_id)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ROUND_SECONDS * len(ROUNDS)):
+                    while query.awaited:
+                        query.has_update.clear()
+                        await query.has_update.wait()
+        finally:
+            del self._pending[query_id]
+        return query.results
+
     def record_answer(self, node_id: str, answer: pb.PathQueryResult) -> None:
         """Record a node's answer. Late and unsolicited answers are dropped."""
         query = self._pending.get(answer.question_id)
         if query is not None and node_id in query.awaited:
             query.awaited.remove(node_id)
             query.answers[node_id] = frozenset(answer.missing)
+            query.results[node_id] = answer
             query.has_update.set()
 
 

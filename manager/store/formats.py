@@ -110,6 +110,8 @@ SINCE: Final[Mapping[str, int]] = {
     "HostCertificate.challenge_records": 4,
     "TaskStatus.is_checked": 5,
     "Revision.merge_images_since": 5,
+    "TaskStatus.folders": 5,
+    "Task.required_folders": 5,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

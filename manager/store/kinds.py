@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
+from pyswarm.common.rules.host_folders import project_stack
 from pyswarm.common.rules.mount_claims import claims_of, slot_values
 from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_named_volume
 from pyswarm.common.template.placeholders import expand_placeholders
@@ -21,6 +22,7 @@ from pyswarm.proto.model.objects import (
     Cluster,
     ClusterImage,
     Config,
+    FolderHome,
     Network,
     Node,
     Revision,
@@ -49,6 +51,7 @@ Kind = Literal[
     "config",
     "stack",
     "home",
+    "folders",
     "attachment",
     "image",
     "user",
@@ -83,6 +86,7 @@ By = Literal[
     "volume",
     "routed",
     "challenge",
+    "project",
 ]
 """Lookup keys: "" selects all objects of a kind, "id" selects one, and the others name indexes."""
 
@@ -291,7 +295,10 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "service",
         Service,
         name_of=_spec_name,
-        indexes=(Index("routed", lambda service: YES if service.spec.endpoint_spec.routes else ""),),
+        indexes=(
+            Index("routed", lambda service: YES if service.spec.endpoint_spec.routes else ""),
+            Index("project", lambda service: project_stack(service.spec)),
+        ),
         multi_indexes=(
             MultiIndex("port", _published_port_keys),
             MultiIndex("payload", _payload_ids),
@@ -383,6 +390,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind("reboots", Reboots, is_single=True, since=4),
     StoredKind("incident", Incident, since=4),
     StoredKind("silence", Silence, since=4),
+    StoredKind("folders", FolderHome, indexes=(Index("project", attrgetter("stack")),), since=5),
 )
 """In serialization order: an object comes after those that it refers to."""
 

@@ -9,6 +9,7 @@ from pyswarm.proto.model.objects import (
     Cluster,
     ClusterImage,
     Config,
+    FolderHome,
     Network,
     Node,
     Revision,
@@ -34,6 +35,7 @@ Object = (
     | Config
     | Stack
     | VolumeHome
+    | FolderHome
     | Network
     | Attachment
     | ClusterImage

@@ -22,11 +22,23 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
-from pyswarm.proto.model.states import JobState, NodeState, Reachability, Role, RotationPhase, TaskState, UpdateState
+from pyswarm.proto.model.states import (
+    FolderState,
+    JobState,
+    NodeState,
+    Reachability,
+    Role,
+    RotationPhase,
+    TaskState,
+    UpdateState,
+)
 from pyswarm.proto.model.strict import Struct
 
 STACK_LABEL = "com.docker.stack.namespace"
 """Service label naming the stack it belongs to (Docker's own, so that existing tooling reads it)."""
+
+PROJECT_LABEL = "com.docker.compose.project"
+"""On the services that `up` deploys: the name of their Compose project."""
 
 VERSION_OF_LABEL = "pyswarm.version-of"
 VERSION_LABEL = "pyswarm.version"
@@ -218,6 +230,16 @@ class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
     is_over: bool = False
 
 
+class HostFolder(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A bind mount's source in a Compose project. `is_created` means that `up` made it, so it is no shared storage."""
+
+    path: str
+    state: FolderState = FolderState.UNKNOWN
+    is_created: bool = False
+    node_id: str = ""
+    node_name: str = ""
+
+
 class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """A task's observed state. `timestamp` is when `state` was set; `running_at` when a manager first saw it run, or 0.
 
@@ -243,6 +265,8 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     reason: StateReason | None = None
     discarded_files: WrittenFiles | None = None
     is_checked: bool = False
+    folders: tuple[HostFolder, ...] = ()
+    """The task's `required_folders` as its node saw them last."""
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -294,6 +318,8 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     drain_connections_until: int = 0
     port_wait: PortWait | None = None
     stop_reason: StateReason | None = None
+    required_folders: tuple[HostFolder, ...] = ()
+    """Only in assignments: the least state with which the task may start. MISSING lets the node create the folder."""
 
     @property
     def state(self) -> TaskState:
@@ -601,6 +627,17 @@ class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
     """The `volumes` that the service `writer_id` has written and still needs. A missing one counts as lost."""
     host_paths: tuple[str, ...] = ()
     """The host paths that the slot has written on the node. Its next task prefers that node."""
+
+
+class FolderHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="folders"):
+    """Where a slot of a Compose project has last had its host folders. It has a `VolumeHome`'s id and lifetime."""
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    stack: str = ""
+    folders: tuple[HostFolder, ...] = ()
 
 
 class Network(Struct, frozen=True, omit_defaults=True, gc=False, tag="network"):

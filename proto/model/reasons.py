@@ -59,6 +59,11 @@ class ReasonCode(StrEnum):
         "waits for lost volume {volumes}: node {node} no longer has the data; `pyswarm why {service}` lists the ways "
         "to continue, safest first",
     )
+    HOST_FOLDER = (
+        "host-folder",
+        "waits for host folder {path}, which is {state} on node {node}; `pyswarm why {service}` lists the ways to "
+        "continue, safest first",
+    )
     CHECK_FAILS = "check-fails", "its {kind} check fails: {output}"
     NOT_READY = "not-ready", "not ready: {output}"
     UNHEALTHY = "unhealthy", "task: unhealthy container: {output}"
@@ -115,7 +120,14 @@ WAIT_CODES: Final = frozenset(
 """The reasons that follow the phase in a task's message: `preparing: pulling web:1: 120 of 260 MB`."""
 
 AGENT_CODES: Final = WAIT_CODES.union(
-    (ReasonCode.CHECK_FAILS, ReasonCode.NOT_READY, ReasonCode.UNHEALTHY, ReasonCode.IMAGE_FALLBACK, ReasonCode.WRITER)
+    (
+        ReasonCode.CHECK_FAILS,
+        ReasonCode.NOT_READY,
+        ReasonCode.UNHEALTHY,
+        ReasonCode.IMAGE_FALLBACK,
+        ReasonCode.WRITER,
+        ReasonCode.HOST_FOLDER,
+    )
 )
 
 

@@ -121,6 +121,15 @@ class VolumePolicy(IntEnum):
     EMPTY = 2
 
 
+class FolderState(IntEnum):
+    """What a node has at a host path. A file counts as FILLED unless it has no bytes."""
+
+    UNKNOWN = 0
+    MISSING = 1
+    EMPTY = 2
+    FILLED = 3
+
+
 class StartCondition(IntEnum):
     """The state that a dependency must reach before its dependent starts; UNSET means STARTED."""
 

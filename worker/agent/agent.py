@@ -17,6 +17,7 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.spec import TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.dispatcher.assignments import AssignmentUpdate
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
@@ -63,6 +64,7 @@ class Agent:
         on_cluster_mount: Callable[[], None] = lambda: None,
         affected_service: Callable[[str], str] = lambda _volume: "",
         has_volume: Callable[[str], bool] = lambda _volume: False,
+        paths: NodePaths | None = None,
     ) -> None:
         """`volumes` records which volumes hold services' data. Without `layers`, images come only from registries."""
         self.images = Images(runtime, layers)
@@ -83,6 +85,7 @@ class Agent:
             acquire_mounts=self._writers.acquire,
             affected_service=affected_service,
             has_volume=has_volume,
+            paths=paths,
         )
         self._resource_kinds = resource_kinds(self._context)
         self._stores: dict[str, DependencyStore] = {"payload": secrets, "logins": self.images.logins}

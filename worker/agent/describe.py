@@ -16,6 +16,7 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rules.agent_features import (
     CLUSTER_VOLUMES,
+    HOST_FOLDERS,
     IPV6_PORTS,
     LOST_VOLUMES,
     REMOTE_BUILDS,
@@ -81,6 +82,7 @@ def describe_node(
             ROOT_ROTATION,
             USAGE_SAMPLES,
             VOLUME_JOBS,
+            HOST_FOLDERS,
             LOST_VOLUMES,
             SERVED_PORTS,
             *TASK_FEATURES,

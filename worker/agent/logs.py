@@ -13,6 +13,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rules.log_deduplication import split_into_lines
 from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc
 from pyswarm.worker.agent.interfaces import RelayPort
@@ -41,13 +42,14 @@ class LogPublisher:
         tasks: NodeTasks,
         has_contact: asyncio.Event,
         relay: RelayPort | None = None,
+        paths: NodePaths | None = None,
     ) -> None:
         """`has_contact` is set while this node has a session; without one it gets no subscriptions."""
         self._pool = pool
         self._has_contact = has_contact
         self._waiter = ContainerWaiter(runtime)
         self._reader = TaskLogReader(runtime, self._waiter, tasks)
-        self._paths = PathQueryHandler()
+        self._paths = PathQueryHandler(paths)
         self._relay = relay
 
     async def run(self) -> None:

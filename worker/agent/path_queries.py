@@ -1,16 +1,20 @@
-"""Answer the managers' queries about which paths are missing on this node. Existing paths are not read or described."""
+"""Answer the managers' queries about which paths are missing or empty on this node. No content is described."""
 
 import asyncio
 import os
+import posixpath
 import sys
 import threading
-from collections.abc import Sequence
 from functools import partial
 
 from pyswarm.common.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.states import FolderState
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import logs_pb2_grpc, needs_pb2
+from pyswarm.worker.agent.tasks.docker_paths import substitute_for
+from pyswarm.worker.agent.tasks.host_folders import read_folder
 
 log = get_logger(__name__)
 
@@ -23,7 +27,8 @@ CONCURRENT_CHECKS_MAX = 8
 class PathQueryHandler:
     """A node that cannot answer in time sends nothing, and the managers treat the result as unknown."""
 
-    def __init__(self) -> None:
+    def __init__(self, paths: NodePaths | None = None) -> None:
+        self._paths = paths
         self._threads = threading.Semaphore(CONCURRENT_CHECKS_MAX)
 
     async def answer(self, question: needs_pb2.PathQuery, stub: "logs_pb2_grpc.LogBrokerAsyncStub") -> None:
@@ -32,16 +37,21 @@ class PathQueryHandler:
             return
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
-                missing = await run_in_dedicated_thread(
-                    partial(self._missing, list(question.paths)), name="check-paths"
-                )
-                await stub.AnswerPaths(needs_pb2.PathQueryResult(question_id=question.id, missing=missing))
+                result = await run_in_dedicated_thread(partial(self._check, question), name="check-paths")
+                await stub.AnswerPaths(result)
         except (SwarmError, TimeoutError) as error:
             log.warning("failed to answer a path query", reason=str(error) or "timed out")
 
-    def _missing(self, paths: Sequence[str]) -> list[str]:
+    def _check(self, question: needs_pb2.PathQuery) -> needs_pb2.PathQueryResult:
+        result = needs_pb2.PathQueryResult(question_id=question.id)
         try:
-            return [path for path in paths if _is_missing(path)]
+            for path in question.paths:
+                mounted = path if self._paths is None else substitute_for(posixpath.normpath(path), self._paths)
+                if _is_missing(mounted):
+                    result.missing.append(path)
+                elif question.with_content and read_folder(mounted).state is FolderState.EMPTY:
+                    result.empty.append(path)
+            return result
         finally:
             self._threads.release()
 

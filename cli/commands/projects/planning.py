@@ -23,6 +23,7 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.projects.builds import SERVICE, ImageBuild
+from pyswarm.cli.projects.host_folders import find_folders, plan_folders, with_folder_notes
 from pyswarm.cli.projects.image_volumes import container_origins, image_volume_rows
 from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
 from pyswarm.cli.projects.mounts import DeployedMounts, MountKind, Upload, fetch_deployed
@@ -146,6 +147,8 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     specs = with_machine_constraint(specs, list(deployed.specs.values()))
     kept = kept_specs(specs, deployed.specs) if options.no_recreate else {}
     specs = [spec for spec in specs if spec.name not in kept]
+    folders = plan_folders(translation.mounts.project, specs, deployed.specs, await find_folders(client, specs))
+    specs = folders.specs
     request = _with_used_payloads(request, specs)
     inactive = {stack_service_name(name, key) for key in project.inactive_services}
     orphans = sorted(deployed.specs.keys() - {spec.name for spec in stack.services} - inactive)
@@ -203,13 +206,14 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         _build_summaries(translation, builds.keys() | unbuilt, unbuilt),
         others=tuple(change for change in planned.others if change.action not in ("unchanged", "kept")),
     )
-    warnings = [*stack.warnings, *images.take_warnings(), *planned.warnings]
+    warnings = [*stack.warnings, *images.take_warnings(), *planned.warnings, *folders.warnings]
     if orphans and not removed:
         warnings.append(f"the Compose file no longer defines {', '.join(orphans)}: `--remove-orphans` removes them")
     detached = detached_data(services, list(deployed.specs.values()), removed=removed)
     warnings += (f"{line}; its data stays on the node" for line in detached)
     if summary.has_changes or options.dry_run:
         summary, unmet = await _with_details(client, summary, translation, selected)
+        summary = with_folder_notes(summary, folders.notes)
         warnings += unmet
     summary = replace(summary, warnings=tuple(warnings))
     deploy = replace(deploy, unchanged_since=planned.version)

@@ -9,9 +9,9 @@ from pyswarm.common.rules.constraints import satisfies
 from pyswarm.common.rules.host_data import movable_host_paths
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.volume_options import is_node_local_volume
-from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.objects import HostFolder, Node
 from pyswarm.proto.model.spec import NodeSpec, ServiceSpec, mounts_of
-from pyswarm.proto.model.states import Availability, NodeState, TaskState, VolumePolicy
+from pyswarm.proto.model.states import Availability, FolderState, NodeState, TaskState, VolumePolicy
 
 
 def stranded_service_warnings(node: Node, spec: NodeSpec, tasks: TaskList, nodes: Sequence[Node]) -> Iterator[str]:
@@ -25,8 +25,9 @@ def stranded_service_warnings(node: Node, spec: NodeSpec, tasks: TaskList, nodes
         for item in nodes
         if item.id != node.id and item.spec.availability is Availability.ACTIVE and item.status.state is NodeState.READY
     ]
-    running_ids = {task.service_id for task in tasks.tasks if task.is_live and task.state is TaskState.RUNNING}
-    services = [service.spec for id, service in tasks.services.items() if id in running_ids]
+    running = {task.service_id: task for task in tasks.tasks if task.is_live and task.state is TaskState.RUNNING}
+    services = [service.spec for id, service in tasks.services.items() if id in running]
+    folders = {service.spec.name: running[id].status.folders for id, service in tasks.services.items() if id in running}
     for service in sorted(services, key=lambda item: item.name):
         constraints = service.task_template.placement.constraints
         if spec.availability is Availability.DRAIN and node.spec.availability is not Availability.DRAIN:
@@ -46,11 +47,24 @@ def stranded_service_warnings(node: Node, spec: NodeSpec, tasks: TaskList, nodes
                 f"service {service.name} waits because {cause}, and its local volume {', '.join(volumes)} stays there. "
                 f"Undo this change, or move the data: `pyswarm volume move {volumes[0]} --to NODE`."
             )
+        elif warning := _folder_warning(service, folders[service.name], cause):
+            yield warning
         elif paths := movable_host_paths(service):
             yield (
                 f"service {service.name} moves because {cause}, and its data in host path {', '.join(sorted(paths))} "
                 "stays there. Its next task gets the files of another node, unless the nodes share that path."
             )
+
+
+def _folder_warning(service: ServiceSpec, folders: Sequence[HostFolder], cause: str) -> str:
+    paths = ", ".join(folder.path for folder in folders if folder.is_created or folder.state is FolderState.FILLED)
+    if not paths or service.volume_policy is VolumePolicy.EMPTY:
+        return ""
+    condition = "" if any(folder.is_created for folder in folders) else ", unless another node has content there"
+    return (
+        f"service {service.name} waits for its host folder {paths} because {cause}{condition}. "
+        f"Undo this change, or see `pyswarm why {service.name}` for how to move the data."
+    )
 
 
 def _awaited_volumes(service: ServiceSpec) -> list[str]:

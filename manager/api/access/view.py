@@ -22,6 +22,7 @@ from pyswarm.proto.model.objects import (
     Attachment,
     ClusterImage,
     Config,
+    FolderHome,
     Network,
     Node,
     Revision,
@@ -64,6 +65,7 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from filter(scope.can_see, snapshot.all(Network))
     yield from (stack for stack in snapshot.stacks() if scope.has_stack(stack.id))
     yield from (home for home in snapshot.all(VolumeHome) if scope.has_service(snapshot, home.id.rpartition(".")[0]))
+    yield from (home for home in snapshot.all(FolderHome) if scope.has_stack(home.stack))
     yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_volume(snapshot, volume.name))
     yield from (attachment for attachment in snapshot.all(Attachment) if attachment.container_id in tasks)
     for image in snapshot.all(ClusterImage):

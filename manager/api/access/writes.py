@@ -32,6 +32,7 @@ from pyswarm.proto.model.objects import (
     Attachment,
     ClusterImage,
     Config,
+    FolderHome,
     Network,
     Node,
     Revision,
@@ -113,7 +114,7 @@ class PlanCheck:
                 yield from self._stack_network_refusals(before, after)
             case Stack() as before, None if self._rights.has_stack(before.id):
                 pass
-            case VolumeHome() as before, None if self._is_orphaned(before):
+            case (VolumeHome() | FolderHome()) as before, None if self._is_orphaned(before):
                 pass
             case (_, ManagedVolume() as volume) | (ManagedVolume() as volume, None) if self._is_from_mounts(
                 volume.id, new
@@ -230,7 +231,7 @@ class PlanCheck:
         scope = self._rights.scope
         return bool(names) and (scope is None or all(scope.has_volume(self._snapshot, name) for name in names))
 
-    def _is_orphaned(self, location: VolumeHome) -> bool:
+    def _is_orphaned(self, location: VolumeHome | FolderHome) -> bool:
         """Whether the location's service is gone. Removing any service also prunes the oldest such locations."""
         service = self._snapshot.service_by_name(location.id.rpartition(".")[0])
         return service is None or ("service", service.id) in self._deleted

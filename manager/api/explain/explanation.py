@@ -27,6 +27,7 @@ from pyswarm.manager.api.explain.history import (
     update_step_text,
 )
 from pyswarm.manager.api.explain.host_data import host_path_facts
+from pyswarm.manager.api.explain.host_folders import folder_remedies
 from pyswarm.manager.api.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.api.explain.restarts import EmptySlot, empty_slots, restart_limit_fact
 from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies, verdicts_on
@@ -100,6 +101,8 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
         advice = hold_advice
     elif revision is not None and is_waiting and (split_advice := single_node_remedies(snapshot, revision, (task,))):
         advice = split_advice
+    elif service is not None and (folder_advice := folder_remedies(snapshot, service, (task,))):
+        advice = folder_advice
     elif revision is not None and task.is_live:
         # Evaluate the nodes as if the task were not placed yet.
         others = (
@@ -184,6 +187,8 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
         advice += hold_advice
     elif revision is not None and (split_advice := single_node_remedies(snapshot, revision, waiting)):
         advice += split_advice
+    elif folder_advice := folder_remedies(snapshot, service, tasks):
+        advice += folder_advice
     elif revision is not None:
         volume_nodes = awaited_volume_nodes(snapshot, waiting)
         groups = (

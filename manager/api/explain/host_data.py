@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from functools import cached_property
 
 from pyswarm.common.rules.host_data import movable_host_paths
+from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX
 from pyswarm.manager.core.scheduler.filters import READY, refusal
 from pyswarm.manager.core.scheduler.mounts.placement import unready_state
@@ -25,7 +26,7 @@ class HostPathWarnings:
 
     def of(self, spec: ServiceSpec) -> Iterator[str]:
         """Yield a warning for each node that has data of the service but would reject its next task."""
-        if not movable_host_paths(spec):
+        if not movable_host_paths(spec) or protected_folders(spec):
             return
         deployed = self._snapshot.service_by_name(spec.name)
         service_id, ports = ("", ()) if deployed is None else (deployed.id, deployed.ports)

@@ -10,6 +10,7 @@ from itertools import islice
 
 from msgspec import Struct
 
+from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_SOCKETS, FOLDER_LABEL, host_path
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.log_settings import JOURNALD, SYSLOG, complete_log_driver_problems, log_settings
 from pyswarm.common.specs.privileges import task_privileges
@@ -102,6 +103,15 @@ def warnings_of(check: PathCheck, answers: Answers) -> list[str]:
     return [f"{prefix}: one of {', '.join(scattered)} is missing on {where}. Make sure that one node has all of them."]
 
 
+def docker_root_warnings(specs: Iterable[ServiceSpec]) -> list[str]:
+    return [
+        f"service {spec.name}: on a node without {DOCKER_ROOT}, that mount has only the folder `volumes`, with "
+        "pyswarm's volumes. A program that reads Docker's containers or images there finds none."
+        for spec in specs
+        if DOCKER_ROOT in map(host_path, mounts_of(spec.task_template))
+    ]
+
+
 def required_paths(spec: ServiceSpec) -> tuple[RequiredPath, ...]:
     template = spec.task_template
     devices = (
@@ -109,14 +119,16 @@ def required_paths(spec: ServiceSpec) -> tuple[RequiredPath, ...]:
         for container in containers_of(template)
         for device in (container.confinement.devices if container.confinement else ())
     )
-    candidates = dict.fromkeys(
-        (*map(_mount_path, mounts_of(template)), *devices, _log_driver_path(template.log_driver))
-    )
+    # `up` has already looked for a folder with a label, and a wait for it has its own warning (host_folders.py).
+    mounts = (mount for mount in mounts_of(template) if FOLDER_LABEL + host_path(mount) not in spec.labels)
+    candidates = dict.fromkeys((*map(_mount_path, mounts), *devices, _log_driver_path(template.log_driver)))
     return tuple(need for need in candidates if need is not None and not any(map(has_placeholder, need.paths)))
 
 
 def _mount_path(mount: Mount) -> RequiredPath | None:
     remedy = "Create it there, or correct the path."
+    if mount.source in DOCKER_SOCKETS:
+        remedy = "Set `enabled = true` below [docker-api] in /etc/pyswarm/config.toml there, and restart pyswarmd."
     if mount.type is MountType.BIND and not mount.create_source:
         return RequiredPath((mount.source,), f"which is to be mounted on {mount.target}", remedy)
     if mount.type is not MountType.VOLUME or mount.volume is None or is_cluster_mount(mount):

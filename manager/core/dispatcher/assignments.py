@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
-from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
+from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on, with_required_folders
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, relocated_volumes_on
 from pyswarm.manager.core.operations.registry_logins import logins_for
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
@@ -134,7 +134,7 @@ def assignments_of(
         # Dead tasks in the task history stay assigned, so that the agent keeps their resources.
         revision = snapshot.revision_of(task)
         if revision is not None:
-            assigned = _with_files(snapshot, task, revision)
+            assigned = _with_files(snapshot, with_required_folders(snapshot, task, revision), revision)
             assigned_tasks[task.id] = assigned
             if task.is_live:
                 needs |= _dependencies_of(snapshot, assigned.revision.task_template)
@@ -286,4 +286,5 @@ def _assignment_changed(sent: AssignedTask | None, current: AssignedTask) -> boo
 
 def _decided_fields(assigned: AssignedTask) -> tuple[object, ...]:
     task = assigned.task
-    return task.desired_state, task.drain_connections_until, task.port_wait, assigned.revision.id, assigned.in_place
+    waits = task.port_wait, task.required_folders
+    return task.desired_state, task.drain_connections_until, waits, assigned.revision.id, assigned.in_place

@@ -6,12 +6,13 @@ timestamps of one clock. Reported texts are truncated: managers rewrite them wit
 task too large for a Raft entry would block all of those.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.host_folders import data_folders
 from pyswarm.common.rules.served_ports import LISTENERS_MAX
 from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
 from pyswarm.common.values.ports import is_chosen_by_node
@@ -21,7 +22,7 @@ from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Listeners, Task, TaskStatus, WrittenFiles
+from pyswarm.proto.model.objects import HostFolder, Listeners, Task, TaskStatus, WrittenFiles
 from pyswarm.proto.model.reasons import AGENT_CODES, ReasonCode, StateReason
 from pyswarm.proto.model.states import TaskState
 
@@ -70,6 +71,8 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             status = replace(status, is_checked=False)
         if status.discarded_files is not None:
             status = replace(status, discarded_files=_storable_files(snapshot, status.discarded_files))
+        if status.folders or task.status.folders:
+            status = replace(status, folders=_storable_folders(snapshot, task, status.folders or task.status.folders))
         if status.reason is not None:
             status = replace(status, reason=storable(snapshot, _bounded(status.reason)))
         if status.state is TaskState.SHUTDOWN and task.stop_reason and task.stop_reason.code == ReasonCode.TIME_LIMIT:
@@ -103,6 +106,13 @@ def _can_store_listeners(snapshot: Snapshot, listeners: Listeners) -> bool:
     ports = (*listeners.ports, *listeners.loopback_ports)
     is_valid = len(ports) <= LISTENERS_MAX and all(0 < port <= 65535 for port in ports)
     return is_valid and can_store(snapshot, "TaskStatus.listeners")
+
+
+def _storable_folders(snapshot: Snapshot, task: Task, folders: Sequence[HostFolder]) -> tuple[HostFolder, ...]:
+    """Return one report for each folder that the task mounts."""
+    revision = snapshot.revision_of(task) if can_store(snapshot, "TaskStatus.folders") else None
+    reported = {folder.path: HostFolder(folder.path, folder.state, folder.is_created) for folder in folders}
+    return tuple(reported[p] for p in data_folders(revision.task_template) if p in reported) if revision else ()
 
 
 def _storable_files(snapshot: Snapshot, files: WrittenFiles) -> WrittenFiles | None:

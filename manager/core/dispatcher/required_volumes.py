@@ -1,15 +1,21 @@
-"""The `local` volumes that a node must have, because services have written them there (pure).
+"""The `local` volumes and host folders that a node must have, because services have written them (pure).
 
-The node checks them before it creates a volume for a container (`common/node/required_volumes.py`).
+The node checks them before it creates a volume for a container (`common/node/required_volumes.py`), and before it
+starts a task (`worker/agent/tasks/host_folders.py`).
 """
 
 from collections.abc import Iterator
 from itertools import count, takewhile
 
+from msgspec.structs import replace
+
+from pyswarm.common.rules.agent_features import HOST_FOLDERS
+from pyswarm.common.rules.host_folders import data_folders, protected_folders
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
+from pyswarm.manager.core.volumes.host_folders import ProjectFolders
 from pyswarm.manager.core.volumes.locations import (
     is_pinned_to_data,
     keeps_data,
@@ -18,9 +24,12 @@ from pyswarm.manager.core.volumes.locations import (
     written_directories,
 )
 from pyswarm.manager.core.volumes.relocation import data_node, relocation_of
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.objects import Node, Service, VolumeHome
+from pyswarm.proto.model.objects import HostFolder, Node, Revision, Service, Task, VolumeHome
+from pyswarm.proto.model.spec import mounts_of
+from pyswarm.proto.model.states import TaskState
 
 
 def required_volumes_on(snapshot: Snapshot, node_id: str) -> dict[str, RequiredVolume]:
@@ -39,10 +48,28 @@ def required_volumes_on(snapshot: Snapshot, node_id: str) -> dict[str, RequiredV
     return required
 
 
+def with_required_folders(snapshot: Snapshot, task: Task, revision: Revision) -> Task:
+    """Return the task as its node gets it. Until it starts, the requirements follow what its predecessor reports."""
+    service = snapshot.service(task.service_id) if mounts_of(revision.task_template) and task.is_live else None
+    if service is None or not protected_folders(service.spec) or not can_store(snapshot, "TaskStatus.folders"):
+        return task
+    node = snapshot.node(task.node_id)
+    if node is None or HOST_FOLDERS not in node.description.features:
+        return task
+    if task.state >= TaskState.STARTING and task.status.folders:
+        return replace(task, required_folders=tuple(HostFolder(folder.path) for folder in task.status.folders))
+    folders, paths = ProjectFolders(snapshot, service.spec), data_folders(revision.task_template)
+    return replace(
+        task, required_folders=tuple(folders.requirement(service.spec, task.slot, p, node.id) for p in paths)
+    )
+
+
 def nodes_with_changed_requirements(event: Event, snapshot: Snapshot) -> set[str]:
     """Return the nodes that must learn of a service's event although none of their tasks may change."""
     old, new = event.old if event.action == "update" else event.object, event.object
-    if not isinstance(old, Service) or not isinstance(new, Service) or not keeps_data(old.spec.task_template):
+    if not isinstance(old, Service) or not isinstance(new, Service):
+        return set()
+    if not (keeps_data(old.spec.task_template) or protected_folders(old.spec)):
         return set()
     if event.action == "update" and _volume_requirements(old) == _volume_requirements(new):
         return set()

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from pyswarm.common.rules.host_folders import awaited_folder
 from pyswarm.manager.core.orchestrator.revalidate import affects_decisions
 from pyswarm.manager.core.orchestrator.steady_state import stays_steady
 from pyswarm.manager.core.tasks.conditions import blocking_types
@@ -72,7 +73,7 @@ class DirtySet:
             return True
         if new.service_id in self.steady and stays_steady(commit.snapshot, old, new):
             return False
-        return affects_decisions(old, new)
+        return affects_decisions(old, new) or old.status.folders != new.status.folders or bool(awaited_folder(new))
 
     def _mark_service(self, service: Service, *, exists: bool = True) -> None:
         self.services.add(service.id)

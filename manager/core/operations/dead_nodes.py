@@ -5,17 +5,19 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
+from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.common.rules.state_reasons import node_reason
 from pyswarm.manager.core.operations.nodes import remove_node, volume_operation_on
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
+from pyswarm.manager.core.volumes.host_folders import ProjectFolders
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data, local_volumes
 from pyswarm.manager.core.volumes.relocation import placed_at, relocation_of
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Task, VolumeHome
+from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.volumes import ManagedVolume
@@ -79,9 +81,16 @@ def _service_with_data(snapshot: Snapshot, node: Node) -> str:
     service_names = {location.id.rpartition(".")[0] for location in snapshot.found_by(VolumeHome, "node", node.id)}
     services = [*map(snapshot.service, service_ids), *map(snapshot.service_by_name, service_names)]
     waiting = (
-        service.spec.name for service in services if service is not None and is_pinned_to_data(snapshot, service)
+        service.spec.name
+        for service in services
+        if service is not None and (is_pinned_to_data(snapshot, service) or _waits_for_folder(snapshot, service, node))
     )
     return min(waiting, default="")
+
+
+def _waits_for_folder(snapshot: Snapshot, service: Service, node: Node) -> bool:
+    folders = ProjectFolders(snapshot, service.spec).locate(service.spec, 1) if protected_folders(service.spec) else ()
+    return any(folder.node_id == node.id for folder in folders)
 
 
 def _has_data_moved(snapshot: Snapshot, task: Task) -> bool:

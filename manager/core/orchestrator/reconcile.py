@@ -15,6 +15,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.host_folders import has_created_folder
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
@@ -64,7 +65,7 @@ from pyswarm.manager.core.orchestrator.updates.rolling_update import (
     with_reason,
 )
 from pyswarm.manager.core.orchestrator.updates.start_first_capacity import StartFirstCapacity
-from pyswarm.manager.core.orchestrator.volume_records import record_volume_locations
+from pyswarm.manager.core.orchestrator.volume_records import record_folder_locations, record_volume_locations
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
 from pyswarm.manager.core.tasks.node_support import NodeSupport
@@ -97,7 +98,7 @@ def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId
     Only an automatic rollback calls `hooks`, so a caller that does not write the plan may leave them out.
     """
     plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now, new_id, hooks), now=now)
-    location_changes = record_volume_locations(snapshot, service)
+    location_changes = (*record_volume_locations(snapshot, service), *record_folder_locations(snapshot, service))
     return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan
 
 
@@ -236,7 +237,7 @@ class _Pass:
             return self._waits_for_volume_move(task)
         # A task that is tied to its data cannot be replaced elsewhere, so it leaves only when it must.
         can_move = self.service.spec.mode.replicated is not None and not self.is_pinned
-        return can_move and bool(reason_to_move(self.snapshot, task, now=self.now))
+        return can_move and not has_created_folder(task) and bool(reason_to_move(self.snapshot, task, now=self.now))
 
     def _waits_for_volume_move(self, task: Task) -> bool:
         node = self.snapshot.node(task.node_id)

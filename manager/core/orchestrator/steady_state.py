@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyswarm.common.rules.host_data import preferred_host_paths
+from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.manager.core.tasks.placement import is_eligible
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.core.volumes.locations import follows_volumes
@@ -81,7 +82,7 @@ def _needs_full_reconcile(service: Service) -> bool:
         or spec.schedule is not None
         or spec.move_config.rebalances
         or follows_volumes(spec.task_template)
-        or bool(preferred_host_paths(spec))
+        or bool(preferred_host_paths(spec) or protected_folders(spec))
         or service.hold is not None
         or service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
     )

@@ -7,12 +7,15 @@ records.
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import count, takewhile
+from typing import TypeVar
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.host_folders import project_stack
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.core.scheduler.mounts.placement import last_tasks_by_slot, own_volume_nodes
 from pyswarm.manager.core.volumes.host_data import HostDataLocations
+from pyswarm.manager.core.volumes.host_folders import used_folders
 from pyswarm.manager.core.volumes.locations import (
     has_run,
     keeps_data,
@@ -22,9 +25,12 @@ from pyswarm.manager.core.volumes.locations import (
 )
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Service, Task, VolumeHome
+from pyswarm.proto.model.objects import FolderHome, HostFolder, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import mounts_of
+
+_Home = TypeVar("_Home", VolumeHome, FolderHome)
 
 REMOVED_MAX = 1_000
 """How many records of removed services' slots are kept, newest first. Some clusters create services hourly."""
@@ -35,15 +41,19 @@ FORMER_VOLUMES_MAX = 16
 
 def prune_volume_locations(snapshot: Snapshot, being_removed: Iterable[Service]) -> tuple[Change, ...]:
     """Return the records to delete when these services are removed, so that the store does not grow without bound."""
-    if snapshot.count("home") <= REMOVED_MAX:
-        return ()
     names = {service.spec.name for service in being_removed}
-    removed = [location for location in snapshot.all(VolumeHome) if _is_orphaned(snapshot, location, names)]
+    return (*_pruned(snapshot, "home", VolumeHome, names), *_pruned(snapshot, "folders", FolderHome, names))
+
+
+def _pruned(snapshot: Snapshot, kind: Kind, record: type[_Home], being_removed: Collection[str]) -> list[Change]:
+    if snapshot.count(kind) <= REMOVED_MAX:
+        return []
+    removed = [location for location in snapshot.all(record) if _is_orphaned(snapshot, location, being_removed)]
     removed.sort(key=lambda location: (location.updated_at, location.id))
-    return tuple(Delete("home", location.id, location.version) for location in removed[:-REMOVED_MAX])
+    return [Delete(kind, location.id, location.version) for location in removed[:-REMOVED_MAX]]
 
 
-def _is_orphaned(snapshot: Snapshot, location: VolumeHome, being_removed: Collection[str]) -> bool:
+def _is_orphaned(snapshot: Snapshot, location: VolumeHome | FolderHome, being_removed: Collection[str]) -> bool:
     name = location.id.rpartition(".")[0]
     return name in being_removed or snapshot.service_by_name(name) is None
 
@@ -78,6 +88,22 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
         elif updated != existing:
             changes.append(Update(updated))
     return tuple(changes)
+
+
+def record_folder_locations(snapshot: Snapshot, service: Service) -> Iterator[Change]:
+    """Yield the changes that bring the `FolderHome` of each slot up to date."""
+    by_slot: dict[int, dict[str, HostFolder]] = {}
+    for task, folders in used_folders(snapshot, service):
+        by_slot.setdefault(task.slot, {}).update({folder.path: folder for folder in folders})
+    for slot, by_path in sorted(by_slot.items()) if by_slot and can_store(snapshot, FolderHome.__name__) else ():
+        existing = snapshot.find(FolderHome, id := volume_location_id(service.spec.name, slot))
+        home = existing or FolderHome(id, stack=project_stack(service.spec))
+        # There is nothing new to record about a removed node. Former folders stay in the record, for a rollback.
+        current = {path: folder for path, folder in by_path.items() if snapshot.node(folder.node_id) is not None}
+        former = [folder for folder in home.folders if folder.path not in current]
+        kept = sorted([*current.values(), *former[:FORMER_VOLUMES_MAX]], key=lambda folder: folder.path)
+        if (home := replace(home, folders=tuple(kept))) != existing:
+            yield Create(home) if existing is None else Update(home)
 
 
 def _with_written_volumes(snapshot: Snapshot, home: VolumeHome, service: Service, last: Task | None) -> VolumeHome:

@@ -57,6 +57,8 @@ class VolumeLocations:
         self._tasks: dict[str, Mapping[str, list[Task]]] = {}
         self.groups: object = None
         """The cache of scheduler/mounts/single_node.py, which is valid for as long as this one."""
+        self.booked_nodes: dict[str, str] = {}
+        """By service id, the node of the last task that `add` has counted."""
 
     def of(self, volume: str) -> Location | None:
         """Return where a volume has data, or None if no service is known to have used it."""
@@ -79,6 +81,7 @@ class VolumeLocations:
     def add(self, task: Task, node_id: str, revision: Revision) -> list[str]:
         """Count a task that was placed after the snapshot was taken; return the volumes that got a new node."""
         service, changed = self.snapshot.service(task.service_id), []
+        self.booked_nodes[task.service_id] = node_id
         for volume, is_written in local_volumes(revision.task_template, revision.service_name, task.slot).items():
             self.of(volume)
             if self._record(volume, _evidence_of(service, volume, task.slot, was_written=is_written), node_id, ""):

@@ -7,6 +7,7 @@ from msgspec import Struct, field
 from pyswarm.common.clock import Clock
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.reasons import Why
+from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.agent.interfaces import SecretFilesPort, TaskVolumesPort
 from pyswarm.worker.agent.tasks.images import Images
 from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
@@ -37,6 +38,8 @@ class TaskContext(Struct, frozen=True):
     """`RequiredVolumes.affected_service`: returns the service whose data has vanished with a volume, or ""."""
     has_volume: Callable[[str], bool] = lambda _volume: False
     """Whether a `local` volume of this name exists on the node."""
+    paths: NodePaths | None = None
+    """None if the containers run on Docker Engine, which has its own socket and volumes."""
 
     def template_values(self, task: AcceptedTask) -> dict[str, str]:
         """Return the placeholder values of a task that has joined its networks, possibly under a previous agent."""

@@ -27,6 +27,7 @@ from pyswarm.worker.agent.tasks.container import TaskContainer
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.file_updates import FileUpdater
 from pyswarm.worker.agent.tasks.health_watch import HealthWatch
+from pyswarm.worker.agent.tasks.host_folders import FolderWatch
 from pyswarm.worker.agent.tasks.host_ports import choose_host_ports
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.listening import ListenerWatch, until_listening
@@ -71,6 +72,7 @@ class TaskController:
         self._main = members_of(accepted)[-1]
         self._health = HealthWatch(context, self._record, self._container, self._woken.set, self._main)
         self._listeners = ListenerWatch(context.network, self._record, self._container, self._woken.set)
+        self._folders = FolderWatch(self._record, context.node.hostname, self._report_start_blocker, self._woken.set)
         self._file_updater = FileUpdater(context)
         self._is_assigned = True
         self._remark = ""
@@ -153,6 +155,7 @@ class TaskController:
                 self._wait.end()
             self._finished.set()
             self._end_checks()
+            self._folders.end()
 
     async def _run_steps(self, group: asyncio.TaskGroup) -> None:
         while True:
@@ -181,6 +184,7 @@ class TaskController:
         checks = await self._health.update(group)
         if self._record.state is TaskState.RUNNING and self._record.desired <= TaskState.COMPLETE:
             await self._listeners.begin(group)  # for a task without target ports, or that an earlier agent started
+            self._folders.admits(group)
         if self._companions is not None:
             return await self._step_with_companions(self._companions, checks, group)
         return await self._perform(self._next_step(checks, is_ready=checks.is_ready), checks, group)
@@ -218,7 +222,7 @@ class TaskController:
             case Step.UNPUBLISH, None if unready is not None:
                 await self._mark_not_ready(unready.unready_reason())
             case Step.START_COMPANION, int(index):
-                return await self._start_companion(companions, index)
+                return await self._start_companion(companions, index, group)
             case Step.STOP_SIDECAR, int(index):
                 companions.stop_unhealthy(index, group)
             case Step.STOP_COMPANIONS, _:
@@ -246,7 +250,7 @@ class TaskController:
             case Step.PREPARE:
                 await self._prepare()
             case Step.START:
-                if not self._acquire_mounts():
+                if not self._acquire_mounts(group):
                     return False
                 await self._merge_folders()
                 await self._start(checks)
@@ -310,12 +314,11 @@ class TaskController:
         if not self.status.host_ports and any(map(is_chosen_by_node, self._record.accepted.ports)):
             self._record.record_host_ports(await choose_host_ports(self._record.accepted, self._context))
 
-    def _acquire_mounts(self) -> bool:
+    def _acquire_mounts(self, group: asyncio.TaskGroup) -> bool:
         """Return whether the task may start to write its volumes; if not, report what it waits for."""
-        reason = self._context.acquire_mounts(self.task_id, self._woken.set)
-        if reason and self.status.err != str(reason):
-            self._record_state(self._record.state, self.status.message, reason)
-        return not reason
+        if reason := self._context.acquire_mounts(self.task_id, self._woken.set):
+            self._report_start_blocker(reason)
+        return not reason and self._folders.admits(group)
 
     async def _merge_folders(self) -> None:
         """This is not a part of preparing, because the task that this one replaces may run until its start."""
@@ -325,8 +328,12 @@ class TaskController:
                 self._wait.begin("merging the project's files into its volumes")
                 await self._context.runtime.merge_folders(member.id, since=accepted.merge_images_since)
 
-    async def _start_companion(self, companions: Companions, index: int) -> bool:
-        if not self._acquire_mounts():
+    def _report_start_blocker(self, reason: Why) -> None:
+        if self.status.err != str(reason):
+            self._record_state(self._record.state, self.status.message, reason)
+
+    async def _start_companion(self, companions: Companions, index: int, group: asyncio.TaskGroup) -> bool:
+        if not self._acquire_mounts(group):
             return False
         await self._merge_folders()
         if self._record.state < TaskState.STARTING:
@@ -526,6 +533,7 @@ class TaskController:
     ) -> None:
         """Record a final state, with the files that the task leaves behind in its writable image mounts."""
         container = self._container.latest if container is None else container
+        await self._folders.check_after_exit()
         files = await self._discarded_files()
         self._record_state(state, message, err, node_condition, container=container, discarded_files=files)
 

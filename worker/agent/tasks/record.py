@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import machine_identity, read_stat
 from pyswarm.common.rules.task_waits import PHASES
-from pyswarm.proto.model.objects import ContainerStatus, Listeners, TaskStatus, WrittenFiles
+from pyswarm.proto.model.objects import ContainerStatus, HostFolder, Listeners, TaskStatus, WrittenFiles
 from pyswarm.proto.model.reasons import WAIT_CODES, StateReason, Why
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec, configs_of, named_containers, secrets_of
 from pyswarm.proto.model.states import TaskState
@@ -61,6 +61,9 @@ class TaskRecord:
         if assignment.task.port_wait != self.accepted.task.port_wait:
             task = replace(self.accepted.task, port_wait=assignment.task.port_wait)
             self.accepted = replace(self.accepted, task=task)
+        if assignment.task.required_folders != self.accepted.task.required_folders:
+            task = replace(self.accepted.task, required_folders=assignment.task.required_folders)
+            self.accepted = replace(self.accepted, task=task)
         if replaced := _with_files(before.spec, assignment.spec):
             self.accepted = replace(self.accepted, spec=replaced)
         if self.accepted != before:
@@ -104,6 +107,7 @@ class TaskRecord:
             # An ended task's listeners are kept only if they explain why its update failed.
             listeners=self.status.listeners if state <= TaskState.RUNNING or self.unserved_ports else None,
             discarded_files=discarded_files,
+            folders=self.status.folders,
             is_checked=(is_checked or self.status.is_checked) and state is TaskState.RUNNING,
         )
         if state <= TaskState.STARTING:
@@ -136,6 +140,14 @@ class TaskRecord:
         if self.state is TaskState.RUNNING:
             self._persist()
             self._report(self.task_id, self.status)
+
+    def record_folders(self, folders: tuple[HostFolder, ...]) -> None:
+        """Record the state of the host folders. Before the task starts, that is reported with its next status."""
+        if folders != self.status.folders:
+            self.accepted = replace(self.accepted, status=replace(self.status, folders=folders))
+            if self.state >= TaskState.STARTING:
+                self._persist()
+                self._report(self.task_id, self.status)
 
     def record_boot(self, boot: str) -> None:
         """Journal in which boot of the machine the task was prepared. Raises OSError."""

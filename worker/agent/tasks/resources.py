@@ -29,6 +29,7 @@ from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks.container_config import container_config, expand_spec
 from pyswarm.worker.agent.tasks.context import TaskContext
+from pyswarm.worker.agent.tasks.docker_paths import map_docker_paths
 from pyswarm.worker.agent.tasks.images import PulledImage
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.members import TaskMember, members_of
@@ -226,6 +227,8 @@ class ContainerResource(TaskResource):
         if member.spec.secrets:
             variables = context.secrets.variables(task.task.id, member.spec, container=member.companion_name)
             config.secret_variables.extend(variables)
+        if context.paths is not None:
+            map_docker_paths(config, context.paths)
         add_task_storage(config, task.spec, prepared.task_directory)
         return config
 

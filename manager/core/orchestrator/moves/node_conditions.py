@@ -1,13 +1,15 @@
 """Decide what node conditions mean for one service's tasks: which are withdrawn, and which updates wait (pure).
 
 A task that has not started is withdrawn if a node in better condition is eligible. A running task is never stopped
-because of a condition. The scheduler places the replacements, and restart.py decides when they start.
+because of a condition. The scheduler places the replacements, and restart.py decides when they start. A task is also
+withdrawn from a node that lacks the content of its host folder.
 """
 
 from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.host_folders import awaited_folder
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.scheduler.filters import lowest_severity
@@ -15,6 +17,7 @@ from pyswarm.manager.core.scheduler.mounts.placement import awaited_volume_nodes
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.transitions import with_desired_state
+from pyswarm.manager.core.volumes.host_folders import ProjectFolders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, is_pinned_to_data, keeps_data
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.kinds import YES
@@ -43,6 +46,9 @@ class ConditionPolicy:
         """Return the task marked and shut down if it should start on another node instead, else None."""
         if self._has_fixed_node or not TaskState.ASSIGNED <= task.state <= TaskState.STARTING:
             return None
+        if not self._is_pinned and self._has_folder_elsewhere(task):
+            withdrawn = with_desired_state(task, TaskState.SHUTDOWN, task.status.err, task.status.reason)
+            return replace(withdrawn, move=Move(task.status.err, self._now))
         node = self._snapshot.node(task.node_id)
         revision = self._snapshot.revision_of(task) if node is not None and node.status.conditions else None
         if node is None or revision is None:
@@ -74,6 +80,12 @@ class ConditionPolicy:
         """Return the highest severity at which the scheduler would give a node a task of this revision."""
         lowest = self._lowest_severity(revision)
         return max(lowest, Severity.DEGRADED) if self._is_pinned else lowest
+
+    def _has_folder_elsewhere(self, task: Task) -> bool:
+        """Whether the task waits for a host folder that another node has. One that has vanished is awaited in place."""
+        path, spec = awaited_folder(task), self._service.spec
+        folder = ProjectFolders(self._snapshot, spec).find(spec, task.slot, path) if path else None
+        return folder is not None and folder.node_id != task.node_id
 
     def _may_have_data_on_its_node(self, task: Task) -> bool:
         if task.state is TaskState.STARTING:

@@ -9,6 +9,7 @@ before an agent began to reserve some for the system keep running.
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.host_folders import has_created_folder
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.scheduler.generic_resources import GenericResourcePool
 from pyswarm.manager.core.scheduler.node_info import holds_resources
@@ -60,4 +61,10 @@ def _can_be_moved(snapshot: Snapshot, task: Task, revision: Revision) -> bool:
     can_move = (
         is_replicated and not is_pinned_to_data(snapshot, service) and not has_cluster_mount(revision.task_template)
     )
-    return can_move and task.is_live and task.state is TaskState.RUNNING and task.move is None
+    return (
+        can_move
+        and not has_created_folder(task)
+        and task.is_live
+        and task.state is TaskState.RUNNING
+        and task.move is None
+    )

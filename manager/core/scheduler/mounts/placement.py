@@ -10,12 +10,14 @@ elsewhere.
 Jobs and services of one replica also follow data that other services wrote (`core/volumes/locations.py`). Tasks wait
 while their volumes are moved or restored (`holds.py`), and then follow them (`core/volumes/relocation.py`). A task
 without such data prefers the node on which it has written host paths (`core/volumes/host_data.py`). For tasks
-with single-node volumes, `single_node.py` chooses the node.
+with single-node volumes, `single_node.py` chooses the node, and `folder_placement.py` for a project's host folders.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from pyswarm.common.rules.agent_features import HOST_FOLDERS
+from pyswarm.common.rules.host_folders import project_stack
 from pyswarm.common.rules.mount_claims import (
     Claim,
     Writer,
@@ -29,12 +31,14 @@ from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.scheduler.filters import READY, is_ready, refusal
 from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
+from pyswarm.manager.core.scheduler.mounts.folder_placement import TRIES_MAX, FolderGroup, tried_nodes
 from pyswarm.manager.core.scheduler.mounts.holds import VolumeHold, converted_volume_wait, start_holds
 from pyswarm.manager.core.scheduler.mounts.single_node import data_nodes, nodes_by_volume
-from pyswarm.manager.core.scheduler.node_info import holds_resources
+from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank, holds_resources
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
+from pyswarm.manager.core.volumes.host_folders import ProjectFolders
 from pyswarm.manager.core.volumes.locations import (
     Evidence,
     VolumeLocations,
@@ -132,6 +136,9 @@ def place_by_mounts(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[Pl
     shared_keys = {claim.key for claim in shared_claims}
     unplaced_slots: set[int | str] = set()
     host_data = None if service is None or tasks[0].node_id else HostDataLocations(snapshot, service.id, service.spec)
+    folder_group = None
+    if service is not None and not tasks[0].node_id and project_stack(service.spec):
+        folder_group = FolderGroup(locations, ProjectFolders(snapshot, service.spec), service.spec)
     for task in tasks:
         placed: PlacementResult | None = None
         slot = task.slot or task.node_id
@@ -152,7 +159,9 @@ def place_by_mounts(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[Pl
             placed = _place_with_data(task, destination, group)
             if placed is None and holds:
                 placed = task, "", holds[0].wait_reason  # the task could otherwise land on a held node
-        if placed is None and host_data is not None and (data := host_data.of(task.slot)) is not None:
+        if placed is None and folder_group is not None and folder_group.paths:
+            placed = _place_with_folders(task, folder_group, group)
+        elif placed is None and host_data is not None and (data := host_data.of(task.slot)) is not None:
             placed = _place_with_host_data(task, data, group)
         if placed is None and destination is not None and not destination.volume_nodes:
             placed = _place_with_former_volumes(task, group)
@@ -345,7 +354,7 @@ def locations_text(split: Mapping[str, Mapping[str, str]]) -> str:
 
 def _place_with_data(task: Task, destination: Destination, group: PlacementGroup) -> PlacementResult | None:
     """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
-    snapshot, revision, table, now = group.snapshot, group.revision, group.table, group.now
+    snapshot, revision, table = group.snapshot, group.revision, group.table
     waits = destination.is_required and waits_for_data(snapshot, snapshot.service(revision.service_id))
     volume_nodes = destination.volume_nodes
     if not volume_nodes or (not waits and volume_nodes[0].last is not None and volume_nodes[0].last.move is not None):
@@ -363,11 +372,7 @@ def _place_with_data(task: Task, destination: Destination, group: PlacementGroup
         if not reason
     ]
     if usable:
-        info = min(
-            usable,
-            key=lambda entry: (entry.node.id in table.impaired, entry.rank(revision.service_id, revision.id, now)),
-        )
-        return group.book(task, info)
+        return group.book(task, min(usable, key=lambda info: _rank(info, group)))
     if not waits:
         return None
     name, first = volume_nodes[0].name or volume_nodes[0].node_id, table.infos.get(volume_nodes[0].node_id)
@@ -414,6 +419,60 @@ def _place_with_host_data(task: Task, data: HostData, group: PlacementGroup) -> 
     if info.node.status.state is NodeState.UNKNOWN and info.node.spec.availability is Availability.ACTIVE:
         return task, "", ReasonCode.DATA_NODE.of(node=volume_node.name, data="its host paths and has yet to reconnect")
     return _place_with_data(task, destination, group)
+
+
+def _place_with_folders(task: Task, folder_group: FolderGroup, group: PlacementGroup) -> PlacementResult | None:
+    """Book the task on a node that has, or may have, its host folders; or return why it waits; or else None."""
+    snapshot, revision, infos = group.snapshot, group.revision, group.table.infos
+    if (route := folder_group.route(task.slot)) is None:
+        return _place_first_of_group(task, folder_group, group)
+    home, tried = route.home, tried_nodes(snapshot, task)
+    earlier = (other for other in snapshot.tasks_of_service(task.service_id) if other.slot == task.slot)
+    last = next((other for other in reversed(list(earlier)) if other.node_id == home.node_id and has_run(other)), None)
+    home_node = _volume_node(snapshot, "", home.node_id, home.node_name, last)
+    is_preferred = home.node_id not in tried and not route.is_required and (route.is_preferred or tried)
+    if is_preferred and (placed := _place_with_host_data(task, HostData(home.node_id, frozenset(), last), group)):
+        return placed
+    if not route.is_required and len(tried) < TRIES_MAX:
+        # An older agent would start the task without looking at the folder.
+        checking = {id for id, info in infos.items() if HOST_FOLDERS in info.node.description.features}
+        candidates = (checking if home.node_id in checking else infos.keys()) - tried.keys()
+        partners = set(folder_group.node_ids()) - {home.node_id} if route.is_preferred else set()
+        if len(candidates) == len(infos) and not partners:
+            return None
+        if placed := _book_best(task, candidates & partners, group) or _book_best(task, candidates, group):
+            return placed
+    obstacle = f"lacks {tried[home.node_id]}" if home.node_id in tried else _data_node_refusal(task, home_node, group)
+    if not obstacle:
+        return group.book(task, infos[home.node_id])
+    advice = f"`pyswarm why {revision.service_name}` lists the ways to continue, safest first"
+    data = f"host folder {home.path} and {obstacle}" + f"; {advice}" * (obstacle != _STILL_STOPPING)
+    return task, "", ReasonCode.DATA_NODE.of(node=home_node.name or home.node_id, data=data)
+
+
+def _place_first_of_group(task: Task, folder_group: FolderGroup, group: PlacementGroup) -> PlacementResult | None:
+    """Choose a node on which the group's other services can follow, if not every node is one."""
+    constraints = [text for member in folder_group.members for text in member.spec.task_template.placement.constraints]
+    suitable = [
+        id
+        for id, info in group.table.infos.items()
+        if HOST_FOLDERS in info.node.description.features and satisfies(info.node, constraints)
+    ]
+    if len(suitable) < len(group.table.infos) or folder_group.new_paths:
+        return _book_best(task, suitable, group)
+    return None
+
+
+def _book_best(task: Task, node_ids: Iterable[str], group: PlacementGroup) -> PlacementResult | None:
+    revision, table = group.revision, group.table
+    infos = [table.infos[id] for id in node_ids if not refusal(table.infos[id], revision, group.affinity_filter)]
+    if not infos:
+        return None
+    return group.book(task, min(infos, key=lambda info: _rank(info, group)))
+
+
+def _rank(info: NodeInfo, group: PlacementGroup) -> tuple[bool, Rank]:
+    return info.node.id in group.table.impaired, info.rank(group.revision.service_id, group.revision.id, group.now)
 
 
 def waits_for_writer(node: Node | None, holder: Writer, claim: Claim) -> StateReason:

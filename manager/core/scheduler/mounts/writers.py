@@ -8,6 +8,7 @@ or removed. The rule itself is in `common/rules/mount_claims.py`.
 from collections.abc import Container, Iterable, Iterator
 from itertools import chain, filterfalse
 
+from pyswarm.common.rules.host_folders import data_folders
 from pyswarm.common.rules.mount_claims import (
     EXCLUSIVE_MOUNTS,
     Claim,
@@ -67,7 +68,7 @@ class WriterTable:
         self._woken: dict[str, None] = {}
         self._locations: VolumeLocations | None = None
         self._unwritten: dict[str, tuple[Task, str, Revision]] = {}
-        """The booked tasks with single-node volumes that a snapshot may not show yet, with their nodes."""
+        """The booked tasks with single-node volumes or host folders that a snapshot may not show yet."""
 
     def __bool__(self) -> bool:
         return bool(self._writers or self._waiting)
@@ -78,7 +79,7 @@ class WriterTable:
         """Count a task that the scheduler has just placed."""
         self._stop_waiting(task.id)
         self._put(_as_writer(task, revision)._replace(node_id=node_id), task.service_id)
-        if single_node_volumes(revision.task_template):
+        if single_node_volumes(revision.task_template) or data_folders(revision.task_template):
             self._unwritten[task.id] = task, node_id, revision
         if self._locations is not None:
             for volume in self._locations.add(task, node_id, revision):

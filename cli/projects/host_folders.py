@@ -1,0 +1,150 @@
+"""Decide which missing host folders `up` creates, and mark the services with what the nodes have.
+
+A replicated service gets a label for each folder, from which the managers choose its node. A global service, and a
+system directory that holds no data, gets `create_source`, so that every node creates its own.
+"""
+
+import posixpath
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple, cast
+
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.compose.containers.companions import map_container_tables
+from pyswarm.cli.compose.document import Table
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.projects.mounts import MountKind
+from pyswarm.cli.projects.mounts.file_names import is_file_name
+from pyswarm.cli.projects.summary import MountSummary, Summary
+from pyswarm.common.rules.host_folders import (
+    DOCKER_ROOT,
+    FOLDER_LABEL,
+    TO_CREATE,
+    host_path,
+    is_within,
+    protected_folders,
+)
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import PermissionDenied, Reason, SwarmError
+from pyswarm.proto.model.objects import HostFolder
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.states import FolderState, MountType
+from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, types_pb2
+
+_TIMEOUT_SECONDS: Final = 30.0
+_NEVER_CREATED: Final = ("/dev", "/proc", "/sys", DOCKER_ROOT)
+_SYSTEM_FILES: Final = frozenset(
+    f"/etc/{name}" for name in ("localtime", "timezone", "machine-id", "os-release", "hostname")
+)
+
+
+class FolderPlan(NamedTuple):
+    """`notes` say, by path, what happens to a folder."""
+
+    specs: list[ServiceSpec]
+    notes: Mapping[str, str]
+    warnings: Sequence[str]
+
+
+async def find_folders(client: ControlClient, specs: Sequence[ServiceSpec]) -> Sequence[needs_pb2.FoundFolder]:
+    """Ask the nodes about the services' host paths. Raises SwarmError."""
+    asked = [spec for spec in specs if any(map(host_path, mounts_of(spec.task_template)))]
+    if not asked:
+        return ()
+    stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(client.channel))
+    request = needs_pb2.ListHostFoldersRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in asked])
+    try:
+        return (await stub.ListHostFolders(request, timeout=_TIMEOUT_SECONDS)).folders
+    except SwarmError as error:
+        if isinstance(error, PermissionDenied) or error.reason == Reason.UNKNOWN_METHOD:
+            return ()  # the plan refuses an operator's mounts, and an older manager warns of a missing path
+        raise
+
+
+def plan_folders(
+    project: Project,
+    specs: Sequence[ServiceSpec],
+    deployed: Mapping[str, ServiceSpec],
+    results: Sequence[needs_pb2.FoundFolder],
+) -> FolderPlan:
+    """Return the specs with their folders' labels and options. What an earlier `up` has decided stays (pure)."""
+    must_exist, notes, planned = set(_required_paths(project)), dict[str, str](), []
+    for spec in specs:
+        old = deployed.get(spec.name)
+        old_mounts = {host_path(mount): mount for mount in mounts_of(old.task_template)} if old else {}
+        binds = {host_path(mount) for mount in mounts_of(spec.task_template) if mount.type is MountType.BIND}
+        creatable = set(filter(_may_create, binds - must_exist))
+        protected = protected_folders(spec)
+        keys = (FOLDER_LABEL + path for path in protected)
+        labels = {key: old.labels[key] for key in keys if key in old.labels} if old else {}
+        on_each_node = {path for path in creatable & old_mounts.keys() if old_mounts[path].create_source}
+        for result in (result for result in results if result.service == spec.name):
+            folder = from_message(result.folder, HostFolder)
+            path, key = folder.path, FOLDER_LABEL + folder.path
+            if path not in protected:
+                if result.is_missing_somewhere and path in creatable:
+                    on_each_node.add(path)
+                    notes[path] = "created on each node that runs it and lacks it"
+                continue
+            # A label of a deployed service changes only while no task has used the folder, or if that has vanished.
+            if not result.HasField("known") or path not in old_mounts:
+                labels[key] = _label(folder, is_uniform=result.is_uniform, may_create=path in creatable)
+            if result.HasField("known"):
+                notes[path] = f"used before on {result.known.node_name}"
+            elif labels[key] == TO_CREATE:
+                notes[path] = "missing, so it is created; the service then stays on that node"
+            elif labels[key]:
+                notes[path] = f"found on {folder.node_name}"
+        spec = replace(spec, labels={**spec.labels, **{key: value for key, value in labels.items() if value}})
+        planned.append(_creating(spec, on_each_node) if on_each_node else spec)
+    return FolderPlan(planned, notes, [result.warning for result in results if result.warning])
+
+
+def with_folder_notes(summary: Summary, notes: Mapping[str, str]) -> Summary:
+    """Say in the plan's rows of host paths what happens to each folder (pure)."""
+
+    def noted(mount: MountSummary) -> MountSummary:
+        note = notes.get(posixpath.normpath(mount.row.source)) if mount.row.kind is MountKind.HOST else None
+        return replace(mount, row=replace(mount.row, reason=note)) if note else mount
+
+    return replace(summary, mounts=tuple(map(noted, summary.mounts)))
+
+
+def _label(folder: HostFolder, *, is_uniform: bool, may_create: bool) -> str:
+    if folder.state is FolderState.MISSING:
+        return TO_CREATE if may_create else ""
+    return "" if is_uniform else f"{folder.state.name.lower()}:{folder.node_id}"
+
+
+def _may_create(path: str) -> bool:
+    """Compose would also create a directory in place of a file or a socket, which breaks whatever comes to own it."""
+    is_file = path in _SYSTEM_FILES or path.endswith((".sock", ".socket", "_socket")) or is_file_name(path)
+    return bool(path) and not is_file and not any(is_within(path, directory) for directory in _NEVER_CREATED)
+
+
+def _creating(spec: ServiceSpec, paths: Collection[str]) -> ServiceSpec:
+    def changed(container: ContainerSpec) -> ContainerSpec:
+        mounts = (
+            replace(m, create_source=True) if m.type is MountType.BIND and host_path(m) in paths else m
+            for m in container.mounts
+        )
+        return replace(container, mounts=tuple(mounts))
+
+    return replace(spec, task_template=map_containers(spec.task_template, changed))
+
+
+def _required_paths(project: Project) -> list[str]:
+    """Return the sources of the mounts with `create_host_path: false`."""
+    paths = []
+
+    def read(container: Section) -> Table:
+        for node in (node for node in container.items("volumes") if isinstance(node, Table)):
+            mount = Section(node, container.name("volumes"))
+            if not mount.section("bind").flag("create_host_path", default=True):
+                paths.append(posixpath.normpath(posixpath.join(project.directory, mount.text("source"))))
+        return container.table
+
+    map_container_tables(project.tree, read)
+    return paths

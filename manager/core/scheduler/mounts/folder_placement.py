@@ -1,0 +1,110 @@
+"""Decide which nodes a task with host folders may try, and which node it waits for otherwise (pure).
+
+A folder that `up` has created ties its tasks to that node. Any other may be shared storage, which only a node can tell:
+if the task's own node does not take it, it tries others, and is withdrawn from each that lacks the content
+(`orchestrator/moves/node_conditions.py`). `placement.py` books the task.
+"""
+
+from collections.abc import Iterator, Mapping
+from itertools import product
+from typing import Final, NamedTuple
+
+from pyswarm.common.rules.host_data import host_data_paths
+from pyswarm.common.rules.host_folders import FOLDER_LABEL, awaited_folder, is_within, protected_folders
+from pyswarm.common.specs.volume_options import single_node_volumes
+from pyswarm.manager.core.volumes.host_folders import ProjectFolders, is_to_create
+from pyswarm.manager.core.volumes.locations import VolumeLocations, has_run, keeps_data, local_volumes
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import HostFolder, Service, Task
+from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import TaskState, VolumePolicy
+
+TRIES_MAX: Final = 3
+"""How many other nodes a task tries. The task history remembers them, and by default has five tasks of a slot."""
+
+
+class FolderRoute(NamedTuple):
+    """A task tries `home` first if `is_preferred`, and then other nodes unless `is_required`. Last, it waits for it."""
+
+    home: HostFolder
+    is_required: bool
+    is_preferred: bool = True
+
+
+class FolderGroup:
+    """The services that host folders and single-node volumes connect with `spec`. They begin on one node."""
+
+    def __init__(self, locations: VolumeLocations, folders: ProjectFolders, spec: ServiceSpec) -> None:
+        self._locations, self._folders, self._spec = locations, folders, spec
+        self.members: list[Service] = []
+        pending, others = [spec], list(folders.services)
+        for member in pending:
+            connected = [other for other in others if other.spec.name == member.name or _share_data(member, other.spec)]
+            others = [other for other in others if other not in connected]
+            self.members += connected
+            pending += (other.spec for other in connected)
+        self.paths = sorted({path for member in self.members for path in protected_folders(member.spec)})
+        self.new_paths = [path for member, path in product(self.members, self.paths) if is_to_create(member.spec, path)]
+
+    def route(self, slot: int) -> FolderRoute | None:
+        """Return None if the task is the first of its group, or is free to go anywhere."""
+        spec, folders = self._spec, self._folders
+        may_wait = spec.volume_policy is not VolumePolicy.EMPTY
+        is_single = spec.mode.is_job or spec.replicas_max == 1
+        if known := folders.locate(spec, slot):
+            home = max(known, key=lambda folder: (folder.is_created, folder.state))
+            # A task with volumes is not withdrawn from a node, so it must not try one.
+            is_tied = (home.is_created or keeps_data(spec.task_template)) and folders.allows(spec, home.node_id)
+            follows = is_single and (FOLDER_LABEL + home.path in spec.labels or self._is_written(home.path))
+            is_preferred = is_tied or follows or folders.has_used(spec, slot, home.path)
+            return FolderRoute(home, is_tied and may_wait, is_preferred)
+        created = self.new_paths
+        node_id = next((id for id in self.node_ids() if folders.allows(spec, id)), "")
+        if not node_id or not (created or is_single):
+            return None
+        return FolderRoute(HostFolder((created or self.paths)[0], node_id=node_id), bool(created) and may_wait)
+
+    def node_ids(self) -> Iterator[str]:
+        """Yield the nodes that have data of the members, and then those to which their tasks have gone."""
+        locations = self._locations
+        for member in self.members:
+            yield from (folder.node_id for folder in self._folders.locate(member.spec, 1))
+            for location in filter(
+                None, map(locations.of, local_volumes(member.spec.task_template, member.spec.name, 1))
+            ):
+                yield from location.node_names
+        for member in self.members:
+            tasks = locations.snapshot.tasks_of_service(member.id)
+            yield from (task.node_id for task in tasks if _is_on_its_node(task))
+            yield from filter(None, [locations.booked_nodes.get(member.id)])
+
+    def _is_written(self, path: str) -> bool:
+        return any(path in host_data_paths(member.spec.task_template) for member in self.members)
+
+
+def tried_nodes(snapshot: Snapshot, task: Task) -> Mapping[str, str]:
+    """Return the nodes from which the slot was withdrawn since it last ran or changed, with the folder of each."""
+    tried: dict[str, str] = {}
+    for earlier in (other for other in snapshot.tasks_of_service(task.service_id) if other.slot == task.slot):
+        reason = earlier.stop_reason
+        if has_run(earlier):
+            tried.clear()
+        elif reason is not None and reason.code == ReasonCode.HOST_FOLDER and earlier.spec_version == task.spec_version:
+            tried[earlier.node_id] = reason.args["path"]
+    return tried
+
+
+def _share_data(first: ServiceSpec, second: ServiceSpec) -> bool:
+    if not set(single_node_volumes(first.task_template)).isdisjoint(single_node_volumes(second.task_template)):
+        return True
+    written = host_data_paths(first.task_template) | host_data_paths(second.task_template)
+    return any(
+        (is_within(one, other) or is_within(other, one))
+        and (one in written or other in written or is_to_create(first, one))
+        for one, other in product(protected_folders(first), protected_folders(second))
+    )
+
+
+def _is_on_its_node(task: Task) -> bool:
+    return task.is_live and task.state >= TaskState.ASSIGNED and not awaited_folder(task)

@@ -1,0 +1,250 @@
+"""The services of a Compose project get their missing host folders on one node, and never start on an empty one."""
+
+from typing import Any
+
+import pytest
+from lib.volume_world import BIND, LOCAL, VolumeWorld, mounting, read_only
+from msgspec.structs import replace
+
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
+from pyswarm.common.rules.agent_features import HOST_FOLDERS, TASK_FEATURES
+from pyswarm.common.rules.host_folders import FOLDER_LABEL, TO_CREATE, awaited_folder
+from pyswarm.manager.api.explain.explanation import explain_service
+from pyswarm.manager.api.explain.host_folders import found_folders
+from pyswarm.manager.core.dispatcher.assignments import assignments_of
+from pyswarm.manager.core.dispatcher.reports import Report, fold
+from pyswarm.manager.core.leader.dirty import DirtySet
+from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.store.watch import Commit
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Task, VolumeHome
+from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.spec import Mount, ServiceSpec
+from pyswarm.proto.model.states import Availability, FolderState, TaskState, VolumePolicy
+from pyswarm.proto.v1 import needs_pb2
+
+PATH = BIND.source
+MISSING, EMPTY, FILLED = FolderState.MISSING, FolderState.EMPTY, FolderState.FILLED
+
+
+class FolderWorld(VolumeWorld):
+    """Its agents check `disks`, which has the state of `PATH` by node. A task of the image `db:1` fills it."""
+
+    def __init__(self, nodes: int = 3, **disks: FolderState) -> None:
+        super().__init__(nodes)
+        self.disks = disks
+        self.starts: list[tuple[str, FolderState]] = []
+        for node in list(self.snapshot.nodes()):
+            self.set_features(node.id, HOST_FOLDERS, *TASK_FEATURES)
+
+    def set_features(self, node_id: str, *features: str) -> None:
+        node = self.snapshot.node(node_id)
+        assert node is not None
+        self.apply([Update(replace(node, description=replace(node.description, features=features)))])
+
+    def set_availability(self, node_id: str, availability: Availability) -> None:
+        node = self.snapshot.node(node_id)
+        assert node is not None
+        self.apply([Update(replace(node, spec=replace(node.spec, availability=availability)))])
+        self.settle()
+
+    def remedies(self, name: str = "db") -> tuple[str, ...]:
+        return explain_service(self.snapshot, self.service(name), []).remedies
+
+    def _agent_step(self, task: Task) -> bool:
+        required = assignments_of(self.snapshot, task.node_id).tasks[task.id].task.required_folders
+        if not required or task.state < TaskState.READY or task.desired_state is TaskState.READY:
+            return super()._agent_step(task)
+        state = self.disks.get(task.node_id, MISSING)
+        if task.state is TaskState.READY and task.is_wanted:
+            if state < required[0].state:
+                reason = ReasonCode.HOST_FOLDER.of(path=PATH, state=state.name, node=task.node_id, service="db")
+                return self._send(task, err=str(reason), reason=reason)
+            self.starts.append((task.node_id, state))
+            self.disks[task.node_id] = FILLED if self._image(task) == "db:1" else max(state, EMPTY)
+            folders = (replace(required[0], state=self.disks[task.node_id]),)
+            return self._send(task, state=TaskState.RUNNING, err="", reason=None, folders=folders)
+        return super()._agent_step(task)
+
+    def _report(self, task: Task, state: TaskState, err: str = "") -> bool:
+        return self._send(task, state=state, err=err, reason=None)
+
+    def _send(self, task: Task, **status: Any) -> bool:
+        report = Report(task.node_id, task.id, replace(task.status, **status))
+        changes, dirty = fold(self.snapshot, [report], now=self.clock.now()).changes, DirtySet()
+        if changes and (status["reason"] or "folders" in status):
+            snapshot, events = self.snapshot.step(changes, version=self.snapshot.version + 1)
+            dirty.mark_commit(Commit(snapshot.version, events, snapshot))
+            assert dirty.services, "the leader would not look at this report"
+        return self.apply(changes)
+
+
+def project(*mounts: Mount, found: str = "", **options: Any) -> ServiceSpec:
+    labels = {STACK_LABEL: "shop", PROJECT_LABEL: "shop"} | ({FOLDER_LABEL + PATH: found} if found else {})
+    return mounting(*mounts or (BIND,), labels=labels, **options)
+
+
+def created_on_n1() -> FolderWorld:
+    world = FolderWorld()
+    world.run(project(found=TO_CREATE))
+    assert (world.nodes_of("db"), world.disks) == (["n1"], {"n1": FILLED})
+    return world
+
+
+def test_services_and_replicas_that_share_a_new_folder_get_it_on_one_node():
+    world = FolderWorld()
+    world.run(project(found=TO_CREATE, replicas=2), project(read_only(BIND), found=TO_CREATE, name="backup"))
+    world.run(project(name="later"))
+    assert world.nodes_of("db") + world.nodes_of("backup") + world.nodes_of("later") == ["n1"] * 4
+    assert list(world.disks) == ["n1"]
+
+
+def test_the_first_node_suits_the_constraints_of_all_that_share_the_folder():
+    world = FolderWorld()
+    world.run(project(found=TO_CREATE), project(found=TO_CREATE, name="web", on="n3"))
+    assert world.nodes_of("db") + world.nodes_of("web") == ["n3", "n3"]
+
+
+def test_a_volume_that_is_shared_with_a_user_of_the_folder_is_created_on_its_node():
+    world, shared = created_on_n1(), replace(LOCAL, target="/shared", single_node=True)
+    world.run(project(shared, name="a"), project(BIND, shared, name="b"))
+    assert world.nodes_of("a") + world.nodes_of("b") == ["n1", "n1"]
+
+
+def test_services_that_constraints_keep_apart_get_a_folder_each():
+    world = FolderWorld()
+    world.run(project(found=TO_CREATE, on="n1"))
+    world.run(project(found=TO_CREATE, name="db2", on="n2"))
+    assert world.disks == {"n1": FILLED, "n2": FILLED}
+
+
+@pytest.mark.parametrize("is_redeployed", [False, True])
+def test_a_service_waits_for_the_node_of_a_created_folder_although_another_has_content(is_redeployed: bool):
+    world = created_on_n1()
+    world.disks["n2"] = FILLED
+    if is_redeployed:
+        world.remove("db")
+        world.settle()
+    world.set_availability("n1", Availability.DRAIN)
+    world.run(project(found="filled:n2" if is_redeployed else TO_CREATE))
+    assert f"which has host folder {PATH} and is drained" in world.wait_reason("db")
+    assert "--availability active" in world.remedies()[0]
+    assert "--volume-policy empty" in world.remedies()[-1]
+    world.set_availability("n1", Availability.ACTIVE)
+    assert world.nodes_of("db") == ["n1"]
+
+
+@pytest.mark.parametrize("state", [MISSING, EMPTY])
+def test_a_task_waits_for_a_folder_that_has_vanished_also_after_down(state: FolderState):
+    world = created_on_n1()
+    world.remove("db")
+    world.settle()
+    world.disks["n1"] = state
+    spec = project(found=TO_CREATE)
+    answers = {id: needs_pb2.PathQueryResult(missing=[PATH]) for id in ("n1", "n2", "n3")}
+    assert "will wait" in found_folders(world.snapshot, [spec], answers)[0].warning
+    world.run(spec)
+    assert [(task.node_id, awaited_folder(task)) for task in world.tasks("db")] == [("n1", PATH)]
+    assert "mount that on node" in world.remedies()[0]
+    world.disks["n1"] = FILLED
+    world.settle()
+    assert world.starts == [("n1", MISSING), ("n1", FILLED)]
+
+
+def test_the_remedies_work():
+    world = created_on_n1()
+    world.set_availability("n1", Availability.DRAIN)
+    world.disks["n2"] = FILLED
+    world.run(project(found=TO_CREATE, on="n2"))
+    world.run(project(found=TO_CREATE, image="db:2"))
+    assert world.nodes_of("db") == ["n2"]
+    world.set_availability("n2", Availability.DRAIN)
+    assert not world.nodes_of("db")
+    world.run(replace(project(found=TO_CREATE, image="db:2"), volume_policy=VolumePolicy.EMPTY))
+    assert world.starts[-1] == ("n3", MISSING)
+
+
+@pytest.mark.parametrize("nodes", [2, 3, 8])
+@pytest.mark.parametrize("mount", [BIND, read_only(BIND)])
+def test_a_drain_does_not_start_a_service_where_its_folder_is_empty(nodes: int, mount: Mount):
+    world = FolderWorld(nodes, n1=FILLED, n2=EMPTY)
+    world.run(project(mount, found="filled:n1"))
+    world.set_availability("n1", Availability.DRAIN)
+    world.run_for(3600)
+    assert world.starts == [("n1", FILLED)]
+    assert "is drained" in world.wait_reason("db")
+    assert not any(task.state.is_failure for task in world.tasks("db"))
+
+
+def test_a_service_moves_to_the_node_that_shares_its_storage_and_its_reader_follows():
+    world = FolderWorld(4, n1=FILLED, n2=EMPTY, n4=FILLED)
+    world.run(project(found="filled:n1"), project(read_only(BIND), found="filled:n1", name="web"))
+    world.kill("n1")
+    world.settle()
+    assert world.nodes_of("db") + world.nodes_of("web") == ["n4", "n4"]
+
+
+def test_a_service_whose_folder_has_no_content_moves():
+    world = FolderWorld(n1=EMPTY, n2=EMPTY, n3=EMPTY)
+    world.run(project(image="idle:1"))
+    world.set_availability("n1", Availability.DRAIN)
+    assert world.nodes_of("db") == ["n2"]
+
+
+def test_replicas_spread_over_shared_storage():
+    world = FolderWorld(n1=FILLED, n2=FILLED, n3=FILLED)
+    world.run(project())
+    world.run(project(replicas=3))
+    assert world.nodes_of("db") == ["n1", "n2", "n3"]
+
+
+def test_the_first_task_goes_to_the_node_on_which_up_has_found_the_content():
+    world = FolderWorld(n1=EMPTY, n3=FILLED)
+    world.run(project(found="filled:n3"))
+    assert world.starts == [("n3", FILLED)]
+
+
+def test_an_agent_that_cannot_check_the_folder_is_not_tried():
+    world = FolderWorld(2, n1=FILLED, n2=EMPTY)
+    world.set_features("n2")
+    world.run(project(found="filled:n1"))
+    world.kill("n1")
+    world.settle()
+    assert "is down" in world.wait_reason("db")
+
+
+@pytest.mark.parametrize("was_removed", [False, True])
+def test_a_project_of_an_earlier_release_is_protected_without_a_new_deploy(was_removed: bool):
+    world = FolderWorld(2, n1=FILLED, n2=EMPTY)
+    if was_removed:
+        world.apply([Create(VolumeHome("db.1", node_id="n1", host_paths=(PATH,)))])
+    else:
+        world.set_features("n1")
+        world.set_features("n2")
+        world.run(project())
+        world.set_features("n2", HOST_FOLDERS)
+    world.kill("n1")
+    world.run(project())
+    assert not world.starts
+    assert "is down" in world.wait_reason("db")
+
+
+@pytest.mark.parametrize("spec", [mounting(BIND), project(is_global=True)], ids=["stack deploy", "global"])
+def test_other_services_are_not_checked(spec: ServiceSpec):
+    world = FolderWorld(2, n1=FILLED, n2=EMPTY)
+    world.run(spec)
+    world.kill("n1")
+    world.settle()
+    assert "n2" in world.nodes_of("db")
+
+
+def test_a_drain_warns_that_the_service_will_wait():
+    world = created_on_n1()
+    node, service = world.snapshot.node("n1"), world.service("db")
+    assert node is not None
+    tasks, drained = (
+        TaskList(world.tasks("db"), {}, {}, {service.id: service}),
+        replace(node.spec, availability=Availability.DRAIN),
+    )
+    (warning,) = stranded_service_warnings(node, drained, tasks, list(world.snapshot.nodes()))
+    assert warning.startswith(f"service db waits for its host folder {PATH} because")

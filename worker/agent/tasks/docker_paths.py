@@ -1,0 +1,42 @@
+"""Give containers that mount Docker's socket or volumes those of pyswarm, where the node lacks Docker's paths.
+
+Nothing is created on the host, so Docker can still be installed there.
+"""
+
+import os
+import posixpath
+
+from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_SOCKETS, is_within
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+
+_VOLUMES = f"{DOCKER_ROOT}/volumes"
+
+
+def map_docker_paths(config: pb.ContainerConfig, paths: NodePaths) -> None:
+    """Change the container's bind mounts in place. Raises FailedPrecondition if the Docker API is off."""
+    for mount in [mount for mount in config.mounts if mount.type == types_pb2.BIND]:
+        source = posixpath.normpath(mount.source)
+        if (substitute := substitute_for(source, paths)) == source:
+            continue
+        if source in DOCKER_SOCKETS and not os.path.exists(substitute):
+            raise FailedPrecondition(
+                f"cannot mount {source}: this node has no Docker Engine, and pyswarm's Docker API is off. Set "
+                "`enabled = true` below [docker-api] in /etc/pyswarm/config.toml there, and restart pyswarmd there"
+            )
+        mount.source, mount.create_source = substitute, False
+        if source == DOCKER_ROOT:
+            parent = types_pb2.Mount(type=types_pb2.TMPFS, target=mount.target, tmpfs_size_bytes=1 << 20)
+            mount.target = posixpath.join(mount.target, "volumes")
+            config.mounts.append(parent)
+
+
+def substitute_for(path: str, paths: NodePaths) -> str:
+    """Return the path that is mounted in place of `path`, which is usually that path itself."""
+    if path in DOCKER_SOCKETS and not os.path.exists(path):
+        return str(paths.docker_socket)
+    if (path == DOCKER_ROOT or is_within(path, _VOLUMES)) and not os.path.exists(path):
+        return f"{paths.volumes}{path[len(_VOLUMES) :]}"
+    return path
