@@ -461,13 +461,23 @@ def _task_failure(service: Service, observation: Observation, facts: Assessment,
             return f"{subject} exited with status 0 and is not restarted, but the previous version was a server"
         exits = [task for task in slot.restarts.exits if task.spec_version == service.spec_version]
         is_given_up = slot.reason is HealthReason.GIVEN_UP and facts.health.missing
+        was_looping = (
+            sum(task.id in goal.previously_ended_ids for task in exits[: slot.restarts.crashes]) >= CRASH_LOOP_EXITS
+        )
         if not is_given_up:
             exits = [task for task in exits if task.id not in goal.previously_ended_ids]
             # Waiting does not fix a task that is rejected, for example for a missing image.
             exits = [task for task in exits if not tolerates_crashes or task.state is TaskState.REJECTED]
-        limit = 1 if is_given_up else CRASH_LOOP_EXITS if is_updated else FAILURES_MAX
+        # In a crash loop that began before the request, each further attempt comes only after a long delay.
+        limit = (
+            1
+            if is_given_up or (was_looping and goal.watch.is_thorough)
+            else CRASH_LOOP_EXITS
+            if is_updated
+            else FAILURES_MAX
+        )
         if len(exits) >= limit and not is_ready(slot.task):
-            times = f"{len(exits)} times" if len(exits) > 1 else "once and is not restarted"
+            times = f"{len(exits)} times" if len(exits) > 1 else "once and is not restarted" if is_given_up else "again"
             cause = exit_cause(exits[0]) or exits[0].status.message or f"it is {exits[0].state.name.lower()}"
             return f"{subject} failed {times}: {cause}"
     return ""

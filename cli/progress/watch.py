@@ -36,16 +36,23 @@ class Watch(Struct, frozen=True):
     `was_listening` before the request, every command waits for its new tasks to listen.
 
     `exempt_ids` are tasks that need no watching. At the monotonic time `ends_at`, only the monitor period still counts.
+    Until then, a task must also run for `min_seconds`.
     """
 
     is_thorough: bool = False
     was_listening: bool = False
     exempt_ids: frozenset[str] = frozenset()
     ends_at: float = math.inf
+    min_seconds: float = 0.0
 
 
 def watched_until(service: Service, task: Task, watch: Watch, *, now: float = -math.inf) -> float:
     """Return when a running task has passed, by the managers' clock. `now` is monotonic."""
+    passed_at = _passed_at(service, task, watch, now)
+    return passed_at if now >= watch.ends_at else max(passed_at, task.status.running_at + watch.min_seconds)
+
+
+def _passed_at(service: Service, task: Task, watch: Watch, now: float) -> float:
     started_at, monitor_seconds = task.status.running_at or task.status.timestamp, _monitor_seconds(service)
     if is_checked(service, task):
         is_default = watch.is_thorough and monitor_seconds == _DEFAULT_MONITOR_SECONDS

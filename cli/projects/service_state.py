@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate
 from pyswarm.cli.progress.watch import Watch, is_listening, watched_until
 from pyswarm.common.rules.slot_health import STABLE_SECONDS, is_periodic, is_ready, stable_at
-from pyswarm.proto.model.health import HealthReason, ServiceHealth
+from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
@@ -32,6 +32,10 @@ class ServiceState(Struct, frozen=True):
     has_stopped: bool
     has_unfinished_update: bool
     was_rolled_back: bool
+    is_backing_off: bool
+    """It is in a crash loop, and all its tasks wait for their restart delay."""
+    crashes_after_seconds: float
+    """The longest that a task of its crash loop has run."""
 
     @property
     def has_completed(self) -> bool:
@@ -59,6 +63,7 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     is_settled = evaluate(goal, observation, Timers(), 0.0).progress.outcome is Convergence.CONVERGED
     is_unfinished = not is_settled and (is_under_way or update.state is UpdateState.PAUSED)
     has_ended = health.reason in (HealthReason.GIVEN_UP, HealthReason.JOB_FAILED) and service.spec.schedule is None
+    crashes = (task.status for slot in facts.slots for task in slot.restarts.exits[: slot.restarts.crashes])
     return ServiceState(
         replace(
             goal,
@@ -72,6 +77,9 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
         has_stopped=has_ended and not any(task.is_live for task in tasks),
         has_unfinished_update=is_unfinished and not _was_only_restarted(service),
         was_rolled_back=update.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED),
+        is_backing_off=health.state == HealthState.CRASH_LOOP
+        and not any(task.is_live and task.state >= TaskState.STARTING for task in tasks),
+        crashes_after_seconds=max((end.timestamp - end.running_at for end in crashes if end.running_at), default=0.0),
     )
 
 

@@ -35,10 +35,13 @@ from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.dedicated_task import run_together
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
+from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.spec import images_of
 
 _TIMEOUT_MARGIN_SECONDS: Final = 2.0
 """A watch ends this long before `--wait-timeout`, because a task that is only being watched has not failed."""
+
+_CRASH_MARGIN_SECONDS: Final = 3.0
 
 
 class Failure(Struct, frozen=True):
@@ -75,6 +78,8 @@ class Rollout:
         self._deadline: float | None = None
         self._goals: dict[str, Goal] = {}
         self._undoable: set[str] = set()
+        self._looping: set[str] = set()
+        """The services that were in a crash loop, and whose tasks the deploy leaves as they are."""
         self._warnings: list[str] = []
 
     async def run(self) -> Outcome:
@@ -101,7 +106,7 @@ class Rollout:
                 return Outcome("submitted")
             deferred = stage.retained_services - deploy.retained_services
             with continues_in_background():
-                if (outcome := await self._verify(deferred, stages_left=len(stages) - number)) is not None:
+                if (outcome := await self._verify(stage, deferred, stages_left=len(stages) - number)) is not None:
                     return outcome
         await self._check_not_replaced(deploy)
         await drop_used_seeds(self._client, replace(deploy, unchanged_since=self._version), self._plan.data_volumes)
@@ -163,6 +168,9 @@ class Rollout:
                 continue
             if state is None or is_changed or not state.is_settled:
                 self._goals[change.name] = self._goal_of(change.id, change.name, current)
+                is_restarted = change.name in updated or change.name in self._plan.deploy.recreated_services
+                if state is not None and state.health.state == HealthState.CRASH_LOOP and not is_restarted:
+                    self._looping.add(change.name)
                 if self._plan.deployed.rows and should_undo(
                     state, is_changed=is_changed, is_recorded=self._is_recorded, has_new_tasks=change.name in updated
                 ):
@@ -172,7 +180,7 @@ class Rollout:
         goal = states[name].goal if name in states else Goal(id, name, watch=THOROUGH)
         return replace(goal, must_complete=name in self._steps)
 
-    async def _verify(self, deferred: Collection[str], *, stages_left: int) -> Outcome | None:
+    async def _verify(self, stage: StackDeploy, deferred: Collection[str], *, stages_left: int) -> Outcome | None:
         """Wait for the services of the stages so far, and return None if all are up. `deferred` come later."""
         # A long watch must not delay a stage that does not need the service. All are watched again with the last stage.
         needed = with_dependencies(self._plan.deploy.services, deferred) if stages_left else self._goals
@@ -181,9 +189,12 @@ class Rollout:
         self._warnings.clear()
         # A service that was already broken must not end the wait for those that may need undoing.
         failure = await self._wait([goal for goal in goals if goal.name in self._undoable], self._deadline)
+        others = [goal for goal in goals if goal.name not in self._undoable]
         failure = failure or await self._wait(
-            [goal for goal in goals if goal.name not in self._undoable], self._deadline
+            [goal for goal in others if goal.name not in self._looping], self._deadline
         )
+        if failure is None and (looping := [goal for goal in others if goal.name in self._looping]):
+            failure = await self._wait(await self._retry_now(stage, looping), self._deadline)
         if failure is None and not stages_left:
             # The deploy may have broken a service that it has not changed, or one may have failed meanwhile.
             states = (await read_stack(self._client, self._stack)).states
@@ -196,6 +207,22 @@ class Rollout:
         if failure.goal.name in self._undoable:
             return await self._undo(failure)
         return await self._failed(failure, "The services stay as they are now:")
+
+    async def _retry_now(self, stage: StackDeploy, goals: Sequence[Goal]) -> list[Goal]:
+        """End the restart delays of crash loops, which the deploy may have cured. Only later crashes count."""
+        states = (await read_stack(self._client, self._stack)).states
+        sent = {spec.name for spec in stage.services} & states.keys()
+        if names := frozenset(goal.name for goal in goals if goal.name in sent and states[goal.name].is_backing_off):
+            await self._apply(replace(stage, recreated_services=names))
+        for goal in goals:
+            self._looping.remove(goal.name)
+            retried = self._goal_of(goal.service_id, goal.name, states)
+            if goal.name in names:
+                # The restart resets the count of crashes, so the new task must outlive those that crashed.
+                min_seconds = states[goal.name].crashes_after_seconds + _CRASH_MARGIN_SECONDS
+                retried = replace(retried, watch=replace(retried.watch, min_seconds=min_seconds))
+            self._goals[goal.name] = retried
+        return [self._limited(self._goals[goal.name], goal.watch.ends_at) for goal in goals]
 
     def _watch_ends_at(self, stages_left: int) -> float:
         """Share what is left of `--wait-timeout` between this stage and the later ones."""

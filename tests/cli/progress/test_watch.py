@@ -242,3 +242,15 @@ def test_the_update_of_a_periodic_service_is_not_blamed_for_a_later_run() -> Non
     tasks = [ended(started(0), 10, TaskState.COMPLETE), ended(started(86410), 86412), waiting]
     state = state_of(observed(daily, lambda _: tasks, 90000, is_update=True))
     assert (state.is_settled, state.has_unfinished_update) == (False, False)
+
+
+def test_one_more_crash_ends_the_wait_for_a_service_that_was_already_in_a_crash_loop() -> None:
+    history = crashes(after=10)
+    goal = state_of(observed(WEB, history, 47)).goal
+    assert evaluate(goal, observed(WEB, history, 54), Timers(), 54).progress.outcome is Convergence.WORKING
+    assert evaluate(goal, observed(WEB, history, 56), Timers(), 56).progress.outcome is FAILED
+
+
+@pytest.mark.parametrize(("now", "is_backing_off"), [(12, False), (42, True), (47, False)])
+def test_only_a_crash_loop_without_a_running_task_is_restarted(now: float, is_backing_off: bool) -> None:
+    assert state_of(observed(WEB, crashes(after=10), now)).is_backing_off is is_backing_off

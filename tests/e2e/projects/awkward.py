@@ -99,3 +99,32 @@ def test_up_fails_while_an_unchanged_service_is_in_a_crash_loop(developer: Devel
     status, output = up(developer, stack, "web")
     assert (status, "is up" in output) == (0, False)
     assert re.search(r"service \S+_worker is in a crash loop", output)
+
+
+def test_up_does_not_wait_for_the_restart_delay_of_a_crash_loop(developer: Developer) -> None:
+    def project(version: str, *, db: str = "sleep 1000") -> dict[str, Any]:
+        service = {"image": BUSYBOX, "stop_grace_period": "0s", "deploy": {"update_config": {"monitor": "2s"}}}
+        web = {
+            "command": ["sh", "-c", "httpd; sleep 7; nc db 80 < /dev/null && exec sleep 1000"],
+            "environment": {"V": version},
+            "deploy": {"restart_policy": {"delay": "4s"}},
+        }
+        return {"services": {"db": service | {"command": db}, "web": service | web}}
+
+    def timed_up(stack: dict[str, Any]) -> int:
+        developer.cluster.until(is_backing_off, "a long restart delay", timeout_seconds=120)
+        started_at = time.monotonic()
+        status = up(developer, stack)[0]
+        print("TOOK", time.monotonic() - started_at)
+        assert time.monotonic() - started_at < 45
+        return status
+
+    def is_backing_off() -> bool:
+        text = developer.cluster.pyswarm("why", f"{developer.name}_web")
+        return "crash loop since" in text and "waiting for the restart delay" in text
+
+    developer.write({"compose.yaml": json.dumps(project("1"))})
+    developer.ok("up", "--no-wait")
+    assert timed_up(project("1")) == 1
+    print("CHANGED", timed_up(project("2")))
+    assert timed_up(project("2", db="httpd -f")) == 0
