@@ -10,6 +10,7 @@ and the manager are real; only the two calls that ask a registry about an image 
 import argparse
 import json
 import os
+import re
 import statistics
 import subprocess
 import sys
@@ -40,7 +41,9 @@ COMPOSE = clients.PROGRAMS["29"].with_name("docker-compose")
 EXAMPLES = "docker/awesome-compose"
 EXAMPLES_SHARE_MIN = 37 / 39
 OTHERS_SHARE_MIN = 0.95
+TOTAL_SHARE_MIN = 0.95
 MEDIAN_WARNINGS_MAX = 1
+_OBSTACLE = re.compile(r"(will|may) fail to start|will wait|no node fits")
 
 
 class Entry(NamedTuple):
@@ -71,7 +74,14 @@ class Outcome(NamedTuple):
 
     @property
     def matches(self) -> bool:
-        return self.admin.plan is not None and not self.differences
+        return self.admin.plan is not None and not self.differences and not self.obstacles
+
+    @property
+    def obstacles(self) -> list[str]:
+        """What the plan says will keep a service from starting."""
+        plan = self.admin.plan or {"warnings": [], "services": []}
+        reasons = (reason for service in plan["services"] for reason in service["reasons"])
+        return [text for text in (*plan["warnings"], *reasons) if _OBSTACLE.search(text)]
 
 
 def main() -> int:
@@ -147,6 +157,8 @@ def _report(outcomes: Sequence[Outcome], *, shows_plans: bool) -> int:
             continue
         if outcome.differences:
             print(f"DIFFERENT {outcome.entry}", *outcome.differences, sep="\n  ", end="\n\n")
+        if outcome.obstacles:
+            print(f"WOULD NOT START {outcome.entry}", *outcome.obstacles, sep="\n  ", end="\n\n")
         if shows_plans:
             print(f"PLAN {outcome.entry}\n{outcome.admin.text}")
         if shows_plans and outcome.operator.plan is None:
@@ -158,10 +170,14 @@ def _report(outcomes: Sequence[Outcome], *, shows_plans: bool) -> int:
         print(
             f"{title}: {matching} of {len(group)} planned as by Compose, "
             f"{sum(bool(outcome.differences) for outcome in group)} with differences, "
+            f"{sum(bool(outcome.obstacles) for outcome in group)} that would not start, "
             f"{sum(outcome.admin.plan is None for outcome in group)} refused; "
             f"{sum(outcome.operator.plan is not None for outcome in group)} planned for a scoped operator"
         )
         is_met &= not group or matching / len(group) >= share_min
+    starting = sum(outcome.matches for outcome in outcomes)
+    print(f"would start: {starting} of {len(outcomes)} ({starting / len(outcomes):.1%})")
+    is_met &= starting / len(outcomes) >= TOTAL_SHARE_MIN
     warnings = [len(outcome.admin.plan["warnings"]) for outcome in outcomes if outcome.admin.plan] or [0]
     print(f"warnings: median {statistics.median(warnings):g}, at most {max(warnings)}")
     return 0 if is_met and statistics.median(warnings) <= MEDIAN_WARNINGS_MAX else 1
