@@ -10,6 +10,7 @@ from typing import Final
 from pyswarm.proto.errors import FailedPrecondition
 
 IS_LINUX: Final = sys.platform == "linux"
+IS_WINDOWS: Final = sys.platform == "win32"
 
 
 def require_linux() -> None:

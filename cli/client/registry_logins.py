@@ -6,7 +6,7 @@ from pathlib import Path
 
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.login_lookup import find_login, load_logins
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.model.logins import ANONYMOUS, Login
 
 
@@ -19,8 +19,15 @@ async def find_callers_login(settings: Settings, registry: str, *, warn: Callabl
         if not os.access(file, os.R_OK):
             continue  # only root may read the node's logins
         try:
-            if (login := await find_login(load_logins(file), registry)) != ANONYMOUS:
+            logins = load_logins(file)
+            if (login := await find_login(logins, registry, requires_store=True)) != ANONYMOUS:
                 return login
+        except NotFound:
+            helper = (logins.cred_helpers or {}).get(registry) or logins.creds_store
+            warn(
+                f"no login for {registry} is sent: docker-credential-{helper}, which {file} names, is not installed. "
+                "Install it, or remove its entry from that file."
+            )
         except SwarmError as error:
             warn(error.message)
     return ANONYMOUS

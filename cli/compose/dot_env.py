@@ -9,12 +9,12 @@ A quoted value may span lines. A dollar sign that starts no variable is literal.
 """
 
 import re
-from collections import ChainMap
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from pyswarm.cli.compose.document import FilePosition, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
+from pyswarm.common.platforms import IS_WINDOWS
 
 _BLANKS_AND_COMMENTS = re.compile(r"(?:\s|#[^\n]*+)*")
 _NAME = re.compile(r"(?:export[^\S\n]+)?(?P<name>[A-Za-z_][A-Za-z0-9_.-]*)[^\S\n]*(?P<separator>[=:]?)[^\S\n]*")
@@ -30,6 +30,30 @@ _ESCAPE = re.compile(r"\\(0[0-7]{1,3}|.)", re.DOTALL)
 _ESCAPED_DOLLAR = "\0"
 """A placeholder for an escaped dollar sign during interpolation. No variable can contain this character."""
 _ESCAPE_VALUES = dict(zip("abfnrtv\"'\\", "\a\b\f\n\r\t\v\"'\\", strict=True))
+
+IGNORES_CASE = IS_WINDOWS
+
+
+class Variables(Mapping[str, str]):
+    """A view of several sets of variables, of which later ones win. On Windows their names ignore case."""
+
+    def __init__(self, *layers: Mapping[str, str]) -> None:
+        self._layers = layers
+
+    def __getitem__(self, name: str) -> str:
+        for layer in reversed(self._layers):
+            if (value := layer.get(name)) is not None:
+                return value
+            for spelling in layer if IGNORES_CASE else ():
+                if spelling.upper() == name.upper():
+                    return layer[spelling]
+        raise KeyError(name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(dict.fromkeys(name for layer in self._layers for name in layer))
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
 
 
 def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[str, str]:
@@ -53,7 +77,7 @@ def _parse(
 ) -> dict[str, str]:
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     values: dict[str, str] = {}
-    variables = ChainMap(dict(environment), values)
+    variables = Variables(values, environment)
     interpolation = Interpolation(variables, is_exact=is_exact)
     locations = _Positions(file, text)
     position = _skip(_BLANKS_AND_COMMENTS, text, 0)

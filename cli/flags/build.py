@@ -12,6 +12,7 @@ from pyswarm.common.dockerfile.flags import fields
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.patterns import ignore_patterns
 from pyswarm.common.dockerfile.urls import repository_of
+from pyswarm.common.platforms import IS_WINDOWS
 from pyswarm.proto.errors import InvalidArgument, NotFound
 
 SECRET_BYTES_MAX = 500 * 1024
@@ -126,7 +127,9 @@ def directory_of(context: str, dockerfile: Path | None = None) -> Directory:
         )
     for file in (*([Path(f"{dockerfile}.dockerignore")] if dockerfile else ()), path / ".dockerignore"):
         if file.is_file():
-            return Directory(path, ignore_patterns(os.fsdecode(file.read_bytes())))
+            text = os.fsdecode(file.read_bytes())
+            # As for Docker, a backslash separates names on Windows, and escapes a character elsewhere.
+            return Directory(path, ignore_patterns(text.replace("\\", "/") if IS_WINDOWS else text))
     return Directory(path)
 
 

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
+from pyswarm.cli.compose.dot_env import Variables, parse_dot_env_exactly
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.cli.input_files import read_text
@@ -71,7 +71,7 @@ def discover(
         raise InvalidArgument(f"{directory} is not a directory", remedy="Check the value of --project-directory.")
     env_files = env_files or list(filter(None, os.environ.get("COMPOSE_ENV_FILES", "").split(",")))
     start = _project_directory(files, directory)
-    environment = _with_env_files(os.environ, env_files or _default_env_file(start), folder, warnings)
+    environment = _with_env_files(dict(os.environ), env_files or _default_env_file(start), folder, warnings)
     if not files and (listed := environment.get("COMPOSE_FILE")):
         files = list(filter(None, listed.split(environment.get("COMPOSE_PATH_SEPARATOR") or os.pathsep)))
     unused: tuple[str, ...] = ()
@@ -106,13 +106,13 @@ def _default_env_file(directory: Path) -> list[str]:
 
 def _with_env_files(
     environment: Mapping[str, str], files: Sequence[str], folder: ProjectFolder, warnings: Warnings
-) -> dict[str, str]:
+) -> Mapping[str, str]:
     """Later files override earlier ones, and `environment` overrides all."""
     values: dict[str, str] = {}
     for file in files:
         text = read_named_file(folder, file, "--env-file or COMPOSE_ENV_FILES")
-        values |= parse_dot_env_exactly(folder.display_name(file), text, {**values, **environment}, warnings)
-    return {**values, **environment}
+        values |= parse_dot_env_exactly(folder.display_name(file), text, Variables(values, environment), warnings)
+    return Variables(values, environment)
 
 
 def _default_files(start: Path) -> tuple[list[str], tuple[str, ...]]:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli.compose.dot_env import Variables
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.parse import StackFile
 from pyswarm.cli.compose.project.composition import ComposeFile, compose_files, parse_file
@@ -45,12 +46,14 @@ class _NamedProject(NamedTuple):
     discovery: Discovery
     files: list[ComposeFile]
     sources: Sources
+    texts: Mapping[str, str]
+    """The files that have been read so far, by absolute path."""
 
 
 def load_project(options: ProjectOptions) -> Project:
     """Read the project. Raises InvalidStackFile, InvalidArgument."""
-    name, default_name, discovery, files, sources = _named_project(options)
-    environment = {**discovery.environment, NAME_VARIABLE: name}
+    name, default_name, discovery, files, sources, texts = _named_project(options)
+    environment = Variables(discovery.environment, {NAME_VARIABLE: name})
     tree = without_duplicates(compose_files(files, environment, sources))
     # Profiles come first, because the env files of an inactive service need not exist.
     tree, inactive = with_profiles(tree, options.profiles or _listed_profiles(environment), options.services)
@@ -64,6 +67,7 @@ def load_project(options: ProjectOptions) -> Project:
         inactive,
         (*discovery.warnings, *sources.warnings.lines()),
         tuple(map(sources.files.display_name, discovery.files)),
+        tuple(dict.fromkeys(map(sources.files.display_name, (*discovery.files, *texts)))),
     )
 
 
@@ -99,7 +103,7 @@ def _named_project(options: ProjectOptions) -> _NamedProject:
     ]
     trees = (document.tree for file in files for document in file.documents)
     name, default_name = project_names(options.name, trees, discovery.environment, discovery.directory.name)
-    return _NamedProject(name, default_name, discovery, files, Sources(folder, warnings))
+    return _NamedProject(name, default_name, discovery, files, Sources(folder, warnings), texts)
 
 
 def _listed_profiles(environment: Mapping[str, str]) -> list[str]:

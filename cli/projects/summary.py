@@ -64,6 +64,8 @@ class Summary(Struct, frozen=True):
     mounts: tuple[MountSummary, ...] = ()
     others: tuple[pb.StackChange, ...] = ()
     warnings: tuple[str, ...] = ()
+    files: tuple[str, ...] = ()
+    """The project's files that were read."""
 
     @property
     def has_changes(self) -> bool:

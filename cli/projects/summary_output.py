@@ -26,6 +26,8 @@ def summary_text(summary: Summary) -> str:
         lines += ["Mounts:", *_columns([_mount_row(mount) for mount in summary.mounts])]
     if any(mount.is_new and mount.row.kind is MountKind.MERGE and not mount.row.read_only for mount in summary.mounts):
         lines.append(_PRICE_OF_MERGING)
+    if summary.files:
+        lines.append(f"Files: {', '.join(summary.files)}")
     return "\n".join(map(escape_line, lines))
 
 
@@ -41,6 +43,7 @@ def summary_json(summary: Summary) -> dict[str, Any]:
             {"kind": change.kind, "name": change.name, "action": _VERBS[change.action]} for change in summary.others
         ],
         "warnings": summary.warnings,
+        "files": summary.files,
     }
 
 

@@ -56,9 +56,9 @@ def load_logins(file: Path) -> LoginsFile:
         ) from error
 
 
-async def find_login(logins: LoginsFile, registry: str) -> Login:
+async def find_login(logins: LoginsFile, registry: str, *, requires_store: bool = False) -> Login:
     """Return the login in the file, or from the credential helper that it names. Raises FailedPrecondition, and
-    NotFound if the registry's own helper is not installed.
+    NotFound if the registry's own helper is not installed or, with `requires_store`, that of `credsStore`.
     """
     key = login_key(registry)
     helper = (logins.cred_helpers or {}).get(registry)
@@ -71,7 +71,7 @@ async def find_login(logins: LoginsFile, registry: str) -> Login:
     try:
         name, secret = await asyncio.to_thread(get_credentials, helper or logins.creds_store or "", key)
     except NotFound as error:
-        if helper:
+        if helper or requires_store:
             raise
         # Docker Desktop writes the name of a credential store that does not exist on servers.
         log.warning(

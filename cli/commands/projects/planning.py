@@ -215,7 +215,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         summary, unmet = await _with_details(client, summary, translation, selected)
         summary = with_folder_notes(summary, folders.notes)
         warnings += unmet
-    summary = replace(summary, warnings=tuple(warnings))
+    summary = replace(summary, warnings=tuple(warnings), files=project.read_files)
     deploy = replace(deploy, unchanged_since=planned.version)
     rows = (row for row in translation.mounts.rows if row.kind in (MountKind.DATA, MountKind.MERGE) and row.source)
     data_volumes = frozenset(row.name for row in rows)

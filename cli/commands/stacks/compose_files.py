@@ -8,6 +8,7 @@ import click
 
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose import StackData, StackFile, parse_dot_env, parse_stack
+from pyswarm.cli.compose.dot_env import Variables
 from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.cli.input_files import read_bytes, read_text
@@ -29,8 +30,8 @@ def environment_with(env_files: Sequence[str]) -> Mapping[str, str]:
     """
     values: dict[str, str] = {}
     for name, text in read_named_texts(env_files):
-        values |= parse_dot_env(name, text, {**values, **os.environ})
-    return {**values, **os.environ}
+        values |= parse_dot_env(name, text, Variables(values, os.environ))
+    return Variables(values, os.environ)
 
 
 def parse_texts(

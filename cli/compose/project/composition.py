@@ -10,7 +10,7 @@ from functools import partial
 from typing import NamedTuple
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
-from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
+from pyswarm.cli.compose.dot_env import Variables, parse_dot_env_exactly
 from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
 from pyswarm.cli.compose.known_keys import KnownKeys
 from pyswarm.cli.compose.loader.documents import parse_project_file
@@ -162,9 +162,9 @@ def _included_project(entry: Section, scope: _Scope, sources: Sources) -> Table:
     values: dict[str, str] = {}
     for path, location in env_files:
         name, text = sources.files.display_name(path), sources.read(path, "include.env_file", location)
-        values |= parse_dot_env_exactly(name, text, {**values, **scope.environment}, sources.warnings)
+        values |= parse_dot_env_exactly(name, text, Variables(values, scope.environment), sources.warnings)
     own_values = {name: value for name, value in values.items() if name not in scope.environment}
-    tree = _compose(files, _Scope(directory, {**scope.environment, **own_values}, scope.including), sources)
+    tree = _compose(files, _Scope(directory, Variables(own_values, scope.environment), scope.including), sources)
     return with_own_environment(map_at(tree, "services.*.build", partial(_with_context, directory)), own_values)
 
 

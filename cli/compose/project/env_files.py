@@ -6,7 +6,7 @@ from functools import partial
 from pyswarm.cli.compose.containers.companions import map_container_tables
 from pyswarm.cli.compose.containers.variables import env_file_entry
 from pyswarm.cli.compose.document import Node, Scalar, Table, located
-from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
+from pyswarm.cli.compose.dot_env import Variables, parse_dot_env_exactly
 from pyswarm.cli.compose.project.sources import Sources
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.trees import map_at, text_at, text_node, with_entries, without_keys
@@ -60,7 +60,7 @@ def _variables(container: Section, environment: Mapping[str, str], sources: Sour
         if not is_required and not sources.files.is_file(path):
             continue
         name, text = sources.files.display_name(path), sources.read(path, container.name("env_file"), item.location)
-        visible = {**values, **own_values, **environment}
+        visible = Variables(values, own_values, environment)
         if is_raw and isinstance(item, Table):
             file_values = _raw_values(container, item, name, text, visible)
         else:

@@ -27,3 +27,5 @@ class Project(Struct, frozen=True):
     inactive_services: frozenset[str] = frozenset()
     warnings: tuple[str, ...] = ()
     files: tuple[str, ...] = ()
+    read_files: tuple[str, ...] = ()
+    """`files`, and then all others that were read for `tree`, such as `.env` and included files."""

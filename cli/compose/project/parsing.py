@@ -10,6 +10,7 @@ from pyswarm.cli.compose.deploy import has_restart_setting
 from pyswarm.cli.compose.document import failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.parse import StackFile, parse_tree
+from pyswarm.cli.compose.project.file_owners import with_file_owners
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.service_keys import as_stack_tree
 from pyswarm.cli.compose.reader import Section
@@ -25,7 +26,7 @@ def stack_of_project(project: Project, read_text: ReadText) -> StackFile:
     """Return the project's stack. Its warnings include the project's. Raises InvalidStackFile."""
     _check_services(project)
     warnings = Warnings()
-    tree = as_stack_tree(project.tree, warnings)
+    tree = as_stack_tree(with_file_owners(project.tree, warnings), warnings)
     stack = parse_tree(
         tree,
         stack=project.name,

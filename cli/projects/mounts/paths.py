@@ -2,29 +2,47 @@
 
 import os
 import posixpath
+from collections.abc import Iterable, Mapping
+from itertools import accumulate
 
-from msgspec import Struct
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from pyswarm.common.rules.windows import is_windows_path
 
 
 class ProjectPaths(Struct, frozen=True):
-    """`aliases` are the absolute names of the project's directory, which may be reached through a symbolic link."""
+    """`aliases` are the absolute names of the project's directory, which may be reached through a symbolic link.
+
+    `ignores_case` describes its file system, as usually on Windows and macOS. See `with_spellings` for `spellings`.
+    """
 
     aliases: tuple[str, ...]
     home: str
+    ignores_case: bool = False
+    spellings: Mapping[str, str] = field(default_factory=dict)
+
+    def with_spellings(self, paths: Iterable[str]) -> "ProjectPaths":
+        """Choose one spelling for each folder that these normalized paths spell in several ways, in whatever order."""
+        local = (path for path in paths if self.ignores_case and not (path.startswith("/") or is_windows_path(path)))
+        folders = sorted(folder for path in local for folder in accumulate(path.split("/"), posixpath.join))
+        return replace(self, spellings={folder.lower(): posixpath.basename(folder) for folder in folders})
 
     def normalize(self, source: str) -> str:
         """Return `data`, `.`, `../data` or `~/data`; or an absolute path that does not lead through the project."""
         text = source.replace(os.sep, "/")
         if text.startswith("/") or is_windows_path(text):
-            alias = next((alias for alias in self.aliases if f"{text}/".startswith(f"{alias}/")), None)
+            alias = next(
+                (alias for alias in self.aliases if self._fold(f"{text}/").startswith(self._fold(f"{alias}/"))), None
+            )
             return posixpath.normpath(text) if alias is None else self.normalize(f".{text[len(alias) :]}")
         first, _, rest = text.partition("/")
         path = f"~/{posixpath.normpath(f'./{rest}')}".removesuffix("/.") if first == "~" else posixpath.normpath(text)
-        if path.split("/")[0] not in ("~", ".."):
-            return path
-        return "." if self.absolute(path) == self.absolute(".") else self.below(path, ".") or path
+        if path.split("/")[0] in ("~", ".."):
+            is_project = self._fold(self.absolute(path)) == self._fold(self.absolute("."))
+            path = "." if is_project else self.below(path, ".") or path
+        folders = accumulate(path.split("/"), posixpath.join)
+        return "/".join(self.spellings.get(folder.lower(), posixpath.basename(folder)) for folder in folders)
 
     def join(self, path: str, relative: str) -> str:
         return self.normalize(f"{path}/{relative}")
@@ -36,7 +54,12 @@ class ProjectPaths(Struct, frozen=True):
         return path if is_windows_path(path) else posixpath.normpath(posixpath.join(self.aliases[0], path))
 
     def below(self, path: str, parent: str) -> str:
-        return path_below(self.absolute(path), self.absolute(parent))
+        absolute = self.absolute(path)
+        names = path_below(self._fold(absolute), self._fold(self.absolute(parent)))
+        return "/".join(absolute.split("/")[-len(names.split("/")) :]) if names else ""
+
+    def _fold(self, path: str) -> str:
+        return path.lower() if self.ignores_case else path
 
 
 def path_below(path: str, parent: str) -> str:

@@ -36,7 +36,11 @@ def inspect_sources(project: Project, volumes: Iterable[str] = ()) -> Sources:
     directory = Path(os.path.realpath(project.directory))
     candidates = (project.directory, str(directory), project.environment.get("PWD", ""))
     aliases = tuple(Path(path).as_posix() for path in candidates if path and Path(os.path.realpath(path)) == directory)
-    paths = ProjectPaths(aliases, Path(project.environment.get("HOME") or os.path.expanduser("~")).as_posix())
+    home = Path(project.environment.get("HOME") or os.path.expanduser("~")).as_posix()
+    paths = ProjectPaths(aliases, home, ignores_case=_ignores_case(directory))
+    if paths.ignores_case:
+        declared = read_declarations(project, paths)
+        paths = paths.with_spellings([*(mount.path for mount in declared.mounts), *declared.overrides])
     declarations, git = read_declarations(project, paths), GitStatus(directory)
     writable = {mount.path for mount in declarations.mounts if mount.is_writable}
     pending = [*(mount.path for mount in declarations.mounts if mount.path), *declarations.overrides]
@@ -52,6 +56,11 @@ def inspect_sources(project: Project, volumes: Iterable[str] = ()) -> Sources:
             pending += (paths.join(path, relative) for relative in embedded_data(sources[path]))
     status = directory.stat()
     return Sources(directory, paths, sources, (status.st_uid, status.st_gid))
+
+
+def _ignores_case(directory: Path) -> bool:
+    other = str(directory).swapcase()
+    return other != str(directory) and os.path.exists(other) and directory.samefile(other)
 
 
 def _inspect(path: str, location: Path, git: GitStatus) -> Source:
