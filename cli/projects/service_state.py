@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate
 from pyswarm.cli.progress.watch import Watch, is_listening, watched_until
+from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.slot_health import STABLE_SECONDS, is_periodic, is_ready, stable_at
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Service, Task, UpdateStatus
@@ -14,6 +15,8 @@ from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 THOROUGH = Watch(is_thorough=True)
+
+_CRASH_MARGIN_SECONDS = 3.0
 
 
 class ServiceState(Struct, frozen=True):
@@ -34,8 +37,6 @@ class ServiceState(Struct, frozen=True):
     was_rolled_back: bool
     is_backing_off: bool
     """It is in a crash loop, and all its tasks wait for their restart delay."""
-    crashes_after_seconds: float
-    """The longest that a task of its crash loop has run."""
 
     @property
     def has_completed(self) -> bool:
@@ -63,12 +64,11 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     is_settled = evaluate(goal, observation, Timers(), 0.0).progress.outcome is Convergence.CONVERGED
     is_unfinished = not is_settled and (is_under_way or update.state is UpdateState.PAUSED)
     has_ended = health.reason in (HealthReason.GIVEN_UP, HealthReason.JOB_FAILED) and service.spec.schedule is None
-    crashes = (task.status for slot in facts.slots for task in slot.restarts.exits[: slot.restarts.crashes])
     return ServiceState(
         replace(
             goal,
             previously_ended_ids=frozenset(task.id for task in tasks if task.state.is_terminal),
-            watch=replace(goal.watch, was_listening=is_listening(tasks)),
+            watch=replace(goal.watch, was_listening=is_listening(tasks), min_seconds=_crash_seconds(facts)),
         ),
         health,
         is_settled=is_settled,
@@ -79,7 +79,6 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
         was_rolled_back=update.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED),
         is_backing_off=health.state == HealthState.CRASH_LOOP
         and not any(task.is_live and task.state >= TaskState.STARTING for task in tasks),
-        crashes_after_seconds=max((end.timestamp - end.running_at for end in crashes if end.running_at), default=0.0),
     )
 
 
@@ -104,6 +103,13 @@ def were_rolled_back(
         name in before and name in after and before[name].has_unfinished_update and after[name].was_rolled_back
         for name in names
     )
+
+
+def _crash_seconds(facts: Assessment) -> float:
+    """Return how long a new task must run to outlive those of a crash loop, which a new version always ends."""
+    loops = (slot.restarts for slot in facts.slots if slot.state is HealthState.CRASH_LOOP)
+    ends = (task.status for loop in loops for task in loop.exits[: loop.crashes] if task.status.running_at)
+    return max((end.timestamp - end.running_at + _CRASH_MARGIN_SECONDS for end in ends), default=0.0)
 
 
 def _has_worked(service: Service, task: Task, now: float) -> bool:

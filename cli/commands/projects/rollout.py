@@ -41,8 +41,6 @@ from pyswarm.proto.model.spec import images_of
 _TIMEOUT_MARGIN_SECONDS: Final = 2.0
 """A watch ends this long before `--wait-timeout`, because a task that is only being watched has not failed."""
 
-_CRASH_MARGIN_SECONDS: Final = 3.0
-
 
 class Failure(Struct, frozen=True):
     """Why a service did not come up."""
@@ -206,6 +204,8 @@ class Rollout:
             return None
         if failure.goal.name in self._undoable:
             return await self._undo(failure)
+        if (before := self._plan.deployed.states.get(failure.goal.name)) is not None and not before.is_working:
+            failure = _without_rollback_advice(failure)  # the previous version did not work either
         return await self._failed(failure, "The services stay as they are now:")
 
     async def _retry_now(self, stage: StackDeploy, goals: Sequence[Goal]) -> list[Goal]:
@@ -216,12 +216,7 @@ class Rollout:
             await self._apply(replace(stage, recreated_services=names))
         for goal in goals:
             self._looping.remove(goal.name)
-            retried = self._goal_of(goal.service_id, goal.name, states)
-            if goal.name in names:
-                # The restart resets the count of crashes, so the new task must outlive those that crashed.
-                min_seconds = states[goal.name].crashes_after_seconds + _CRASH_MARGIN_SECONDS
-                retried = replace(retried, watch=replace(retried.watch, min_seconds=min_seconds))
-            self._goals[goal.name] = retried
+            self._goals[goal.name] = self._goal_of(goal.service_id, goal.name, states)
         return [self._limited(self._goals[goal.name], goal.watch.ends_at) for goal in goals]
 
     def _watch_ends_at(self, stages_left: int) -> float:
@@ -267,7 +262,7 @@ class Rollout:
         except SwarmError as error:
             return await self._failed(failure, f"The previous version was not restored ({error.message}):")
         # A rollback would now return to the version that has failed.
-        failure = replace(failure, remedy=failure.remedy.removesuffix(rollback_advice(failure.goal.name)).rstrip())
+        failure = _without_rollback_advice(failure)
         goals = [
             self._goal_of(change.id, change.name, states)
             for change in changes
@@ -301,6 +296,10 @@ class Rollout:
             f"another command has changed stack {self._stack} since the plan was made, so the plan was not applied",
             remedy="Run the command again for a new plan. Finished builds are not repeated.",
         )
+
+
+def _without_rollback_advice(failure: Failure) -> Failure:
+    return replace(failure, remedy=failure.remedy.removesuffix(rollback_advice(failure.goal.name)).rstrip())
 
 
 def _error(failure: Failure, state: str) -> FailedPrecondition:

@@ -254,3 +254,8 @@ def test_one_more_crash_ends_the_wait_for_a_service_that_was_already_in_a_crash_
 @pytest.mark.parametrize(("now", "is_backing_off"), [(12, False), (42, True), (47, False)])
 def test_only_a_crash_loop_without_a_running_task_is_restarted(now: float, is_backing_off: bool) -> None:
     assert state_of(observed(WEB, crashes(after=10), now)).is_backing_off is is_backing_off
+
+
+def test_the_next_version_of_a_crash_loop_is_watched_for_longer_than_its_tasks_have_run() -> None:
+    watch = state_of(observed(WEB, crashes(after=20, listens_at=1), 72)).goal.watch
+    assert follow(runs(listens_at=1), watch)[0] == 23

@@ -115,7 +115,6 @@ def test_up_does_not_wait_for_the_restart_delay_of_a_crash_loop(developer: Devel
         developer.cluster.until(is_backing_off, "a long restart delay", timeout_seconds=120)
         started_at = time.monotonic()
         status = up(developer, stack)[0]
-        print("TOOK", time.monotonic() - started_at)
         assert time.monotonic() - started_at < 45
         return status
 
@@ -126,5 +125,5 @@ def test_up_does_not_wait_for_the_restart_delay_of_a_crash_loop(developer: Devel
     developer.write({"compose.yaml": json.dumps(project("1"))})
     developer.ok("up", "--no-wait")
     assert timed_up(project("1")) == 1
-    print("CHANGED", timed_up(project("2")))
+    assert timed_up(project("2")) == 1
     assert timed_up(project("2", db="httpd -f")) == 0
