@@ -51,7 +51,6 @@ Kind = Literal[
     "config",
     "stack",
     "home",
-    "folders",
     "attachment",
     "image",
     "user",
@@ -67,6 +66,7 @@ Kind = Literal[
     "reboots",
     "incident",
     "silence",
+    "folders",
 ]
 
 By = Literal[

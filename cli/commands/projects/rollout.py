@@ -186,13 +186,8 @@ class Rollout:
         goals = [self._limited(goal, ends_at if goal.name in needed else -math.inf) for goal in self._goals.values()]
         self._warnings.clear()
         # A service that was already broken must not end the wait for those that may need undoing.
-        failure = await self._wait([goal for goal in goals if goal.name in self._undoable], self._deadline)
-        others = [goal for goal in goals if goal.name not in self._undoable]
-        failure = failure or await self._wait(
-            [goal for goal in others if goal.name not in self._looping], self._deadline
-        )
-        if failure is None and (looping := [goal for goal in others if goal.name in self._looping]):
-            failure = await self._wait(await self._retry_now(stage, looping), self._deadline)
+        failure = await self._wait_in_turn(stage, [goal for goal in goals if goal.name in self._undoable])
+        failure = failure or await self._wait_in_turn(stage, [g for g in goals if g.name not in self._undoable])
         if failure is None and not stages_left:
             # The deploy may have broken a service that it has not changed, or one may have failed meanwhile.
             states = (await read_stack(self._client, self._stack)).states
@@ -207,6 +202,13 @@ class Rollout:
         if (before := self._plan.deployed.states.get(failure.goal.name)) is not None and not before.is_working:
             failure = _without_rollback_advice(failure)  # the previous version did not work either
         return await self._failed(failure, "The services stay as they are now:")
+
+    async def _wait_in_turn(self, stage: StackDeploy, goals: Sequence[Goal]) -> Failure | None:
+        """Crash loops come last, since the other services may be what they lack."""
+        failure = await self._wait([goal for goal in goals if goal.name not in self._looping], self._deadline)
+        if failure is None and (looping := [goal for goal in goals if goal.name in self._looping]):
+            return await self._wait(await self._retry_now(stage, looping), self._deadline)
+        return failure
 
     async def _retry_now(self, stage: StackDeploy, goals: Sequence[Goal]) -> list[Goal]:
         """End the restart delays of crash loops, which the deploy may have cured. Only later crashes count."""

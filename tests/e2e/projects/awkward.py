@@ -127,3 +127,7 @@ def test_up_does_not_wait_for_the_restart_delay_of_a_crash_loop(developer: Devel
     assert timed_up(project("1")) == 1
     assert timed_up(project("2")) == 1
     assert timed_up(project("2", db="httpd -f")) == 0
+    developer.write({"compose.yaml": json.dumps(project("2", db="httpd -f")).replace("nc db 80", "nc db 81")})
+    developer.ok("up", "--no-wait")
+    developer.cluster.until(is_backing_off, "a long restart delay", timeout_seconds=120)
+    assert "run their previous version" in developer.fails("up")
