@@ -21,6 +21,7 @@ from pyswarm.agent_runtime.container.locks import ContainerLocks
 from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.mounts.seeds import VolumeSeeder
+from pyswarm.agent_runtime.container.mounts.written_files import WrittenFileKeeper
 from pyswarm.agent_runtime.container.oom_watch import OomWatch
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.recovery import discover
@@ -190,6 +191,7 @@ async def assemble(
         images=images,
         seeder=VolumeSeeder(volumes, images, inventory, scratch=state.root),
         eraser=eraser,
+        written_files=WrittenFileKeeper(kept_files, host),
         persistent_volumes=persistent_volumes,
         clock=SYSTEM_CLOCK,
         tasks=tasks,

@@ -25,6 +25,7 @@ from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.service import RuntimeService
 from pyswarm.agent_runtime.shutdown import stop_all_containers
+from pyswarm.agent_runtime.volume.kept.calls import expire_periodically
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
@@ -117,6 +118,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         gc.freeze()
         heap_trimmer = tasks.create_task(trim_heap_when_idle(), name="memory")
         monitors = [tasks.create_task(image_gc.run(), name="image-gc")]
+        monitors.append(tasks.create_task(expire_periodically(parts.kept_files), name="kept-files"))
         monitors.append(tasks.create_task(parts.protection.run(lambda: parts.spawner.pid), name="protection"))
         if parts.pool_mounts.has_pool():
             parts.pool_mounts.pool.start_monitors()

@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.image.in_use import ImageInUse, used_by
 from pyswarm.agent_runtime.kernel.cgroups.custom import missing_features
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.progress import stream_progress
+from pyswarm.agent_runtime.volume.kept import calls as kept_calls
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rules.runtime_features import RELAYED_BUILDS, RUNTIME_FEATURES
@@ -27,6 +28,7 @@ from pyswarm.common.values.image_reference import ImageReference, parse_referenc
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc as rpc
 from pyswarm.proto.v1 import types_pb2 as types
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSets
 from pyswarm.proto.version import VERSION
 
 
@@ -275,7 +277,22 @@ class RuntimeService(rpc.RuntimeServicer):
 
     async def ListWrittenFiles(self, request: pb.ListWrittenFilesRequest, context: Any) -> types.WrittenFiles:
         records = [e.record for e in self._inventory if e.record.config.labels.get("pyswarm.task") == request.task_id]
-        return await asyncio.to_thread(written_files, records, self._host)
+        files = await asyncio.to_thread(written_files, records, self._host)
+        if not request.keep:
+            files.is_kept = True
+        elif files.count:
+            files.is_kept = any([await self._parts.containers.keep_written_files(record.id) for record in records])
+        return files
+
+    async def ListKeptFiles(self, request: pb.ListKeptFilesRequest, context: Any) -> KeptFileSets:
+        return await kept_calls.list_sets(self._parts.kept_files, request)
+
+    def ReadKeptFiles(self, request: pb.KeptFilesRequest, context: Any) -> AsyncIterator[pb.ArchiveChunk]:
+        return kept_calls.read_set(self._parts.kept_files, request)
+
+    async def RemoveKeptFiles(self, request: pb.KeptFilesRequest, context: Any) -> pb.RemoveKeptFilesResponse:
+        await kept_calls.remove_set(self._parts.kept_files, request)
+        return pb.RemoveKeptFilesResponse()
 
     def ExecContainer(
         self, request_iterator: AsyncIterator[pb.ExecInput], context: Any

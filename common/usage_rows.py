@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from pyswarm.proto.v1 import usage_pb2 as pb
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 
 MEAN_SECONDS: Final = 30.0
 """The averaging window of the `mean_` fields."""
@@ -66,6 +67,7 @@ def pack_sample(
     mean_cpu_cores: float,
     rows: Mapping[str, TaskRow],
     restarting_containers: Sequence[pb.RestartingContainer] = (),
+    kept_files: Sequence[KeptFileSet] = (),
 ) -> bytes:
     """Return a serialized `NodeSample`. `rows` are by task id."""
     task_ids = list(islice(rows, SAMPLE_TASKS_MAX))
@@ -76,6 +78,7 @@ def pack_sample(
         task_ids=" ".join(task_ids),
         task_rows=packed,
         restarting_containers=bounded_containers(restarting_containers),
+        kept_files=kept_files,
     )
     return sample.SerializeToString()
 

@@ -18,6 +18,7 @@ from pyswarm.agent_runtime.container.logs.drivers import settings_of, with_defau
 from pyswarm.agent_runtime.container.mounts import etc_mounts
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.mounts.seeds import VolumeSeeder
+from pyswarm.agent_runtime.container.mounts.written_files import WrittenFileKeeper
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import (
     ContainerOutcome,
@@ -57,6 +58,7 @@ class Containers:
     images: ImageStore
     seeder: VolumeSeeder
     eraser: BackgroundEraser
+    written_files: WrittenFileKeeper
     persistent_volumes: PersistentVolumes
     clock: Clock
     tasks: asyncio.TaskGroup
@@ -264,6 +266,11 @@ class Containers:
         self.inventory.events.emit("resize", entry.record, height=size.rows, width=size.columns)
         return entry.record.to_message()
 
+    async def keep_written_files(self, container_id: str) -> bool:
+        """Keep what an ended task's container wrote into private copies, and return whether there are such files."""
+        async with self.locks.locked(container_id) as entry:
+            return not entry.record.is_alive and await self.written_files.keep(entry.record, is_last_chance=False)
+
     async def remove(
         self, container_id: str, *, force: bool, with_volumes: bool = False, erase_later: bool = False
     ) -> None:
@@ -289,6 +296,7 @@ class Containers:
             await self.launcher.discard_held(entry)
             if entry.record.outcome is not None:
                 await entry.cleaned.wait()
+            await self.written_files.keep(entry.record, is_last_chance=True)
             leftovers = [self.preparer.state.discard(entry.record.id)]
             entry.detach_clients(None)
             entry.close()

@@ -25,14 +25,16 @@ class StorageReports(NamedTuple):
 
 
 async def query_nodes(
-    channel: Any, node_ids: Sequence[str], *, totals: bool = False, volume_sizes: bool = False
+    channel: Any, node_ids: Sequence[str], *, totals: bool = False, volume_sizes: bool = False, kept_files: bool = False
 ) -> StorageReports:
     """Query each node. Errors that are not specific to a node, such as a refusal or a lost quorum, are raised."""
     stub, results = service_stub(channel, pb, "NodeStorage"), StorageReports({}, {})
 
     async def query_each(pending: Iterator[str]) -> None:
         for node_id in pending:
-            request = pb.GetNodeStorageRequest(node_id=node_id, totals=totals, volume_sizes=volume_sizes)
+            request = pb.GetNodeStorageRequest(
+                node_id=node_id, totals=totals, volume_sizes=volume_sizes, kept_files=kept_files
+            )
             try:
                 results.reports[node_id] = await stub.GetNodeStorage(request, timeout=QUERY_TIMEOUT_SECONDS)
             except (PermissionDenied, NoLeader, Unreachable):

@@ -35,7 +35,8 @@ class StreamBroken(Unavailable):
 
     def __init__(self, task: pb.RelayedTask, cause: str, *, remedy: str = "") -> None:
         remedy = remedy or "Check the task with `pyswarm service ps`, and its node with `pyswarm node ls`."
-        super().__init__(f"lost the connection to task {describe_task(task)}: {cause}", remedy=remedy)
+        peer = f"task {describe_task(task)}" if task.name else f"node {task.node_name}"
+        super().__init__(f"lost the connection to {peer}: {cause}", remedy=remedy)
         self.cause = cause
 
 

@@ -1,4 +1,4 @@
-"""Rows for `volume ls --nodes` and `system df --nodes` (pure)."""
+"""Rows for `volume ls --nodes`, `volume kept ls` and `system df --nodes` (pure)."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
@@ -12,11 +12,13 @@ from pyswarm.cli.view.volumes.retained_copies import RETAINED_COPIES
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.volume_json import filter_volumes
 from pyswarm.common.rules.disk_totals import Totals
+from pyswarm.common.rules.kept_files import TOTALS_KIND, describe_paths
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.values.human import size
+from pyswarm.common.values.human import ago, human_duration, iso_time, size
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 
 NODE_VOLUME_COLUMNS: Final = (
     column("VOLUME NAME", "Name"),
@@ -27,12 +29,24 @@ NODE_VOLUME_COLUMNS: Final = (
     Column("BACKUP", lambda row: str(row["Backup"] or "-"), "Backup"),
     Column("SERVICES", lambda row: str(row["Services"] or "-"), "Services"),
 )
+KEPT_COLUMNS: Final = (
+    column("ID", "ID"),
+    column("SERVICE", "Service"),
+    column("NODE", "Node"),
+    column("REASON", "Reason"),
+    column("KEPT", "Kept"),
+    column("EXPIRES IN", "ExpiresIn"),
+    column("TASK RAN", "Ran"),
+    column("SIZE", "Size"),
+    column("MOUNT", "Target"),
+    column("FILES", "Files"),
+)
 NODE_TOTALS_COLUMNS: Final = (column("NODE", "Node"), *KIND_COLUMNS)
-TYPES: Final = ("images", "containers", "volumes", "build-cache", "copies")
+TYPES: Final = ("images", "containers", "volumes", "build-cache", "copies", "kept-files")
 """The values of the filter `type`."""
 
 _TYPE_OF: Final = dict(
-    zip(("Images", "Containers", "Local Volumes", "Build Cache", RETAINED_COPIES), TYPES, strict=True)
+    zip(("Images", "Containers", "Local Volumes", "Build Cache", RETAINED_COPIES, TOTALS_KIND), TYPES, strict=True)
 )
 
 
@@ -102,6 +116,27 @@ def _lost_volume_row(report: VolumeReport, node_names: Mapping[str, str], filter
 
 def _row_order(row: Row) -> tuple[object, ...]:
     return natural_key(row["Name"]), natural_key(row["Node"])
+
+
+def kept_row(node: Node, kept: KeptFileSet, *, now: float) -> Row:
+    return {
+        "ID": kept.id,
+        "Stack": kept.stack,
+        "Service": kept.service,
+        "TaskID": kept.task_id,
+        "Node": node_name(node),
+        "Reason": kept.reason,
+        "Kept": ago(kept.kept_at, now),
+        "KeptAt": iso_time(kept.kept_at),
+        "ExpiresIn": human_duration(max(kept.expires_at - now, 0)),
+        "Ran": human_duration(kept.run_seconds) if kept.run_seconds else "-",
+        "Size": size(kept.size_bytes),
+        "SizeBytes": kept.size_bytes,
+        "Target": kept.target,
+        "Volume": kept.volume,
+        "Files": describe_paths(kept),
+        "Count": kept.count,
+    }
 
 
 def node_totals_rows(

@@ -449,6 +449,15 @@ _RULES: Final = (
         hold_seconds=300,
     ),
     AlertRule(
+        "PyswarmFilesKept",
+        "warning",
+        "",
+        "",
+        "Files were set aside on node {node}: {what}.",
+        "pyswarm volume kept ls --filter service={service}",
+        hold_seconds=30,  # a private copy that becomes a volume is kept for a moment
+    ),
+    AlertRule(
         "PyswarmRebootStopped",
         "critical",
         "",

@@ -86,6 +86,9 @@ LOST_VOLUMES: Final = "lost-volumes"
 HOST_FOLDERS: Final = "host-folders"
 """The agent creates and checks the host folders of Compose projects. No task needs this."""
 
+KEPT_FILES: Final = "kept-files"
+"""The node keeps what tasks wrote into private copies. No task needs this; `up` and `down` ask without it."""
+
 REMOTE_BUILDS: Final = "remote-builds"
 """The agent builds and loads images for the clients of managers. No task needs this."""
 

@@ -207,14 +207,16 @@ class Listeners(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class WrittenFiles(Struct, frozen=True, omit_defaults=True, gc=False):
-    """The files that a task has created, changed or deleted in its writable image mounts. They are lost with the task.
+    """The files that a task has created, changed or deleted in its writable image mounts. No later task gets them.
 
     `paths` are the first few of `count`, as its containers see them. `error` is why they could not all be listed.
+    `is_kept` means that the node has them as kept files.
     """
 
     paths: tuple[str, ...] = ()
     count: int = 0
     error: str = ""
+    is_kept: bool = False
 
 
 class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -153,6 +153,7 @@ RAW_WRITERS = {
     "cli/atomic_file.py",  # an archive
     "cli/commands/shared.py",  # templates
     "cli/commands/usage.py",  # clears the screen
+    "cli/commands/volumes/kept.py",  # an archive, never to a terminal
     "cli/commands/volumes/target_contents.py",  # a file from a backup, never to a terminal
     "cli/output.py",
     "cli/progress/build_display.py",  # the redrawn progress

@@ -43,6 +43,7 @@ from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import NodeState, Role, TaskState
 from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.v1 import ca_pb2, metrics_pb2, raft_pb2, usage_pb2, volumes_pb2
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 
 START = 1_800_000_000.0
 DAY = 86_400
@@ -68,6 +69,7 @@ class AlertWorld:
         self.leader_change_times: list[float] = []
         self.ca_problem = ""
         self.restarting_containers: dict[str, tuple[usage_pb2.RestartingContainer, ...]] = {}
+        self.kept_files: dict[str, tuple[KeptFileSet, ...]] = {}
         self.unsampled: set[str] = set()
         self.follower_failures: dict[str, int] = {}
         self._supervised = ExitStack()
@@ -230,7 +232,9 @@ class AlertWorld:
         disks = {id: {"used_bytes": percent, "total_bytes": 100} for id, percent in self.disk_percent.items()}
         machines = {id: usage_pb2.MachineUsage(disk=disk) for id, disk in disks.items()}
         nodes = {
-            id: NodeSummary(machine, 0, 0.0, 0, 0, 0, self.restarting_containers.get(id, ()))
+            id: NodeSummary(
+                machine, 0, 0.0, 0, 0, 0, self.restarting_containers.get(id, ()), self.kept_files.get(id, ())
+            )
             for id, machine in machines.items()
         }
         return SimpleNamespace(nodes=nodes | dict.fromkeys(self.unsampled, NodeSummary(None, 1, 0.0, 0, 0, 0)))

@@ -12,12 +12,14 @@ import msgspec
 
 from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.common.rules.disk_totals import cache_totals, container_totals, image_totals, volume_totals
+from pyswarm.common.rules.kept_files import TOTALS_KIND
 from pyswarm.common.specs.image_volumes import declared_volumes
 from pyswarm.common.specs.volume_options import LOCAL
-from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.errors import FailedPrecondition, NotFound, Reason, SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc, volume_jobs_pb2_grpc
 from pyswarm.proto.v1 import node_storage_pb2 as pb
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSets
 
 _SERVICE_LABEL = "pyswarm.service"
 
@@ -36,6 +38,8 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
         paths = declared_volumes(msgspec.json.decode(config.json))
         return pb.NodeStorageAnswer(volumes=runtime_pb2.ImageVolumes(paths=paths)).SerializeToString()
     request = pb.GetNodeStorageRequest.FromString(query)
+    if request.kept_files:
+        return pb.NodeStorageReport(kept_files=await _kept_files(stub)).SerializeToString()
     volumes = (await stub.ListVolumes(runtime_pb2.ListVolumesRequest())).volumes
     containers = (await stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
     usage = runtime_pb2.DiskUsage()
@@ -45,7 +49,19 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
         return pb.NodeStorageReport(volumes=describe_volumes(volumes, containers, usage.volumes)).SerializeToString()
     builder: build_pb2_grpc.BuilderAsyncStub = build_pb2_grpc.BuilderStub(runtime)
     cache = (await builder.ListBuildCache(build_pb2.ListBuildCacheRequest())).records
-    return pb.NodeStorageReport(totals=storage_totals(volumes, containers, cache, usage)).SerializeToString()
+    report = pb.NodeStorageReport(totals=storage_totals(volumes, containers, cache, usage))
+    if sizes := [kept.size_bytes for kept in (await _kept_files(stub)).sets]:
+        report.totals.add(kind=TOTALS_KIND, objects=len(sizes), size_bytes=sum(sizes), reclaimable_bytes=sum(sizes))
+    return report.SerializeToString()
+
+
+async def _kept_files(stub: "runtime_pb2_grpc.RuntimeAsyncStub") -> KeptFileSets:
+    try:
+        return await stub.ListKeptFiles(runtime_pb2.ListKeptFilesRequest())
+    except SwarmError as error:
+        if error.reason != Reason.UNKNOWN_METHOD:
+            raise
+        return KeptFileSets()  # the runtime has not been restarted since the upgrade
 
 
 async def _remove_volume(stub: "runtime_pb2_grpc.RuntimeAsyncStub", query: pb.NodeStorageQuery) -> pb.NodeStorageAnswer:

@@ -11,11 +11,14 @@ from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.model.objects import WrittenFiles
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc, volume_jobs_pb2_grpc
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult
 
 CREATE_SECONDS = 60.0
 MERGE_SECONDS = 3600.0
 STATS_SECONDS = 5.0
+KEPT_FILES_SECONDS = 2.0
+"""Short, because the node's usage sample waits for the answer."""
 WRITTEN_FILES_SECONDS = 10.0
 STOP_MARGIN_SECONDS = 30.0
 """Added to a stop's grace period, for SIGKILL and cleanup."""
@@ -95,8 +98,12 @@ class RuntimeClient:
         return await self.stub.ReportHealth(request, timeout=CREATE_SECONDS)
 
     async def written_files(self, task_id: str) -> WrittenFiles:
-        request = pb.ListWrittenFilesRequest(task_id=task_id)
+        request = pb.ListWrittenFilesRequest(task_id=task_id, keep=True)
         return from_message(await self.stub.ListWrittenFiles(request, timeout=WRITTEN_FILES_SECONDS), WrittenFiles)
+
+    async def alerting_kept_files(self) -> Sequence[KeptFileSet]:
+        request = pb.ListKeptFilesRequest(only_alerting=True)
+        return (await self.stub.ListKeptFiles(request, timeout=KEPT_FILES_SECONDS)).sets
 
     async def containers(self) -> list[pb.Container]:
         return list((await self.stub.ListContainers(pb.ListContainersRequest())).containers)

@@ -60,7 +60,7 @@ class RuntimePort(Protocol):
         """Report the result of a container's health check. Raises FailedPrecondition if it is not running."""
 
     async def written_files(self, task_id: str) -> WrittenFiles:
-        """Return what the containers of a task have written in their writable image mounts."""
+        """Keep and return what the containers of an ended task have written in their writable image mounts."""
 
     async def containers(self) -> list[pb.Container]: ...
 

@@ -7,6 +7,7 @@ read-only one has an upper layer too, for the mount points of the mounts inside 
         upper/ work/   the overlay's directories
         root/          empty: a temporary mount point, and the lowest layer of an image without any
         subpath        the mounted path of the image, with its symbolic links resolved; written when all else is done
+        kept           exists once the written files were kept (`written_files.py`)
 """
 
 import errno

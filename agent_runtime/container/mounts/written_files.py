@@ -1,14 +1,16 @@
-"""Find the files that containers have written in their writable image mounts. Blocking.
+"""Find the files that containers have written in their writable image mounts (private copies), and keep them.
 
 Only content counts: a file whose owner, mode or times changed, or that was rewritten with the same bytes, is not
 reported. Neither are directories without files, mount points, and caches that programs rebuild by themselves. The
 container may be running, so no symbolic link in its upper layer is followed.
 """
 
+import errno
 import os
 import posixpath
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -20,48 +22,122 @@ from pyswarm.agent_runtime.image.layers.overlay_diff import Change, ChangeKind, 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directory_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason
+from pyswarm.agent_runtime.volume.kept.store import KeptFiles
+from pyswarm.common.log import get_logger
 from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.common.values.container_name import TASK_LABEL
+from pyswarm.proto.errors import DISK_FULL_REMEDY, FailedPrecondition, ResourceExhausted
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.v1 import types_pb2 as types
+
+log = get_logger(__name__)
 
 _CACHE_NAMES: Final = frozenset(
     {"__pycache__", ".pytest_cache", ".mypy_cache", ".ruff_cache", ".cache", ".sass-cache", "node_modules"}
 )
 _CACHE_SUFFIXES: Final = (".pyc", ".pid")
 _CHUNK_BYTES: Final = 1024 * 1024
+_METACOPY: Final = "trusted.overlay.metacopy"
+_KEPT_FILE: Final = "kept"
+"""Marks a mount whose files were kept, so that they do not return after a user has removed them."""
+
+
+class WrittenFileKeeper:
+    def __init__(self, store: KeptFiles, host: HostInfo) -> None:
+        self._store = store
+        self._host = host
+
+    async def keep(self, record: ContainerRecord, *, is_last_chance: bool) -> bool:
+        """Keep the files of a task's container that has ended, once. Return whether any were kept, now or earlier.
+
+        With `is_last_chance`, a full disk raises ResourceExhausted, so that the container and its files stay.
+        """
+        is_kept = False
+        for directory, mount in _private_copies(record, self._host) if TASK_LABEL in record.config.labels else ():
+            try:
+                is_kept |= await run_to_completion(partial(self._keep, record, directory, mount))
+            except (OSError, FailedPrecondition) as error:
+                log.error("failed to keep a task's written files", container=record.id, mount=mount.target, error=error)
+                if is_last_chance and isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+                    raise ResourceExhausted(
+                        f"the disk is too full to keep what container {record.id} wrote in {mount.target}, so it stays",
+                        remedy=DISK_FULL_REMEDY,
+                    ) from error
+        return is_kept
+
+    def _keep(self, record: ContainerRecord, directory: Path, mount: types.Mount) -> bool:
+        if path_exists(directory / _KEPT_FILE):
+            return True
+        changed = _written_changes(record, directory, mount).values()
+        paths = [change.path for change in changed if _has_own_content(directory / "upper", change)]
+        if not paths:
+            return False
+        subpath, labels = _subpath(directory).lstrip("/"), record.config.labels
+        top = posixpath.dirname(subpath) if paths == [subpath] else subpath  # a single file may be mounted
+        origin = KeptOrigin(
+            stack=labels.get(STACK_LABEL, ""),
+            service=labels.get("pyswarm.service.name", ""),
+            task_id=labels[TASK_LABEL],
+            target=posixpath.normpath(mount.target),
+            reason=KeptReason.DISCARDED,
+        )
+        run_seconds = record.outcome.finished_at - record.started_at if record.outcome and record.started_at else 0.0
+        with directory_descriptor(directory / "upper") as upper:
+            root = openat2(upper, top or ".", os.O_RDONLY | os.O_CLOEXEC, resolve=n.RESOLVE_NO_SYMLINKS)
+        with closing_descriptor(root):
+            self._store.link(origin, root, [posixpath.relpath(p, top or ".") for p in paths], run_seconds=run_seconds)
+        (directory / _KEPT_FILE).touch()
+        return True
 
 
 def written_files(records: Iterable[ContainerRecord], host: HostInfo) -> types.WrittenFiles:
-    """Return what the containers have written. A mount that cannot be read is reported in `error`."""
+    """Return what the containers have written. A mount that cannot be read is reported in `error`. Blocking."""
     paths: set[str] = set()
     error_text = ""
     for record in records:
-        mount_points = {posixpath.normpath(mount.target) for mount in record.config.mounts}
-        mount_points.update(etc_files.paths_to_mount(()))
-        for directory, mount in image_mounts_of(record, host).items():
-            if not mount.writable:
-                continue
-            layers, target = record.created.mounted_images[mount.source].layers, posixpath.normpath(mount.target)
+        for directory, mount in _private_copies(record, host):
             try:
-                paths |= set(_written_paths(Path(directory), layers, target)) - (mount_points - {target})
+                paths.update(_written_changes(record, directory, mount))
             except OSError as error:
-                error_text = f"failed to read {target}: {error.strerror}"
+                error_text = f"failed to read {posixpath.normpath(mount.target)}: {error.strerror}"
             except FailedPrecondition as error:
-                error_text = f"failed to read {target}: {error.message}"
+                error_text = f"failed to read {posixpath.normpath(mount.target)}: {error.message}"
     first_paths = (os.fsencode(path).decode(errors="replace") for path in sorted(paths)[:WRITTEN_PATHS_MAX])
     return types.WrittenFiles(paths=first_paths, count=len(paths), error=error_text)
 
 
-def _written_paths(directory: Path, layers: Sequence[str], target: str) -> Iterator[str]:
+def _private_copies(record: ContainerRecord, host: HostInfo) -> list[tuple[Path, types.Mount]]:
+    return [(Path(directory), mount) for directory, mount in image_mounts_of(record, host).items() if mount.writable]
+
+
+def _written_changes(record: ContainerRecord, directory: Path, mount: types.Mount) -> dict[str, Change]:
+    """Return the changes of one mount, by their paths in the container."""
     if not path_exists(directory / SUBPATH_FILE):
-        return  # the container was never started
-    subpath = os.fsdecode((directory / SUBPATH_FILE).read_bytes()).rstrip("/")
+        return {}  # the container was never started
+    layers, target = record.created.mounted_images[mount.source].layers, posixpath.normpath(mount.target)
+    mount_points = {*(posixpath.normpath(m.target) for m in record.config.mounts), *etc_files.paths_to_mount(())}
+    subpath = _subpath(directory)
     with directory_descriptor(directory / "upper") as upper:
-        # The mounted directory itself is never a cache, whatever its name.
-        for change in changes(upper, layers, skip=_CACHE_NAMES.difference(subpath.split("/"))):
-            if not change.path.endswith(_CACHE_SUFFIXES) and _changes_content(change, upper, layers):
-                yield target + f"/{change.path}".removeprefix(subpath)
+        written = {
+            target + f"/{change.path}".removeprefix(subpath): change
+            # The mounted directory itself is never a cache, whatever its name.
+            for change in changes(upper, layers, skip=_CACHE_NAMES.difference(subpath.split("/")))
+            if not change.path.endswith(_CACHE_SUFFIXES) and _changes_content(change, upper, layers)
+        }
+    return {path: change for path, change in written.items() if path == target or path not in mount_points}
+
+
+def _subpath(directory: Path) -> str:
+    return os.fsdecode((directory / SUBPATH_FILE).read_bytes()).rstrip("/")
+
+
+def _has_own_content(upper: Path, change: Change) -> bool:
+    """False for a deleted file, and for a renamed one whose content is still in the image."""
+    is_present = change.kind in (ChangeKind.ADDED, ChangeKind.CHANGED)
+    return is_present and _METACOPY not in os.listxattr(upper / change.path, follow_symlinks=False)
 
 
 def _changes_content(change: Change, upper: int, layers: Sequence[str]) -> bool:
@@ -88,7 +164,7 @@ def _changes_content(change: Change, upper: int, layers: Sequence[str]) -> bool:
 
 def _differs(path: str, original: str) -> bool:
     attributes = os.listxattr(path)
-    if "trusted.overlay.metacopy" in attributes:  # its content is still that of a lower file
+    if _METACOPY in attributes:  # its content is still that of a lower file
         return "trusted.overlay.redirect" in attributes
     if os.path.getsize(path) != os.path.getsize(original):
         return True

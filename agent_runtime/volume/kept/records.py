@@ -6,19 +6,22 @@ from enum import Enum
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import asdict
 
-RETENTION_SECONDS: Final = 30 * 86400.0
+from pyswarm.common.rules import kept_files
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
+
 SPARE_SETS_MAX: Final = 200
 _DISK_SHARE: Final = 0.1
 _BLOCK_BYTES: Final = 4096
 
 
 class KeptReason(Enum):
-    CONFLICT = "conflict"
+    CONFLICT = kept_files.CONFLICT
     """The program's version of a file that a deploy replaced."""
-    DISCARDED = "discarded"
+    DISCARDED = kept_files.DISCARDED
     """What a program wrote into the private copy of a task that has ended."""
-    DELETED = "deleted"
+    DELETED = kept_files.DELETED
     """A file that a deploy deleted and that git does not have. It raises no alert."""
 
 
@@ -46,7 +49,7 @@ class KeptSet(Struct, frozen=True, kw_only=True):
 
     @property
     def expires_at(self) -> float:
-        return self.kept_at + RETENTION_SECONDS
+        return self.kept_at + kept_files.RETENTION_DAYS * 86400
 
     @property
     def disk_bytes(self) -> int:
@@ -56,6 +59,18 @@ class KeptSet(Struct, frozen=True, kw_only=True):
     @property
     def mount(self) -> tuple[str, str, str]:
         return self.origin.stack, self.origin.service, self.origin.target
+
+    def to_message(self) -> KeptFileSet:
+        return KeptFileSet(
+            **asdict(self.origin) | {"reason": self.origin.reason.value},
+            id=self.id,
+            kept_at=self.kept_at,
+            expires_at=self.expires_at,
+            paths=self.paths,
+            count=self.count,
+            size_bytes=self.size_bytes,
+            run_seconds=self.run_seconds,
+        )
 
 
 def sets_to_evict(sets: Sequence[KeptSet], *, disk_bytes: int, free_bytes: int) -> list[KeptSet]:

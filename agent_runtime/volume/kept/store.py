@@ -8,23 +8,25 @@ A set is only a part of a folder. It is therefore no volume copy (`copies/store.
 """
 
 import errno
+import filecmp
 import os
 import posixpath
 import stat
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_entry
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directory_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2, syncfs
 from pyswarm.agent_runtime.kernel.trees import remove_partial, tree_bytes
-from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason, KeptSet
+from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason, KeptSet, sets_to_evict
 from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
 from pyswarm.common.log import get_logger
 from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
@@ -42,6 +44,9 @@ class KeptFiles:
         self.root = root
         self._now = now
         self._lock = threading.RLock()
+        self._records: dict[str, KeptSet | None] = {}
+        """A cache, because every usage sample lists the sets. None stands for a damaged record."""
+        self._carried_over: set[tuple[str, str]] = set()
 
     def save(self, origin: KeptOrigin, root: int, paths: Sequence[str]) -> str:
         """Copy files, links and whole directories from beneath the directory `root`, and return the new set's id.
@@ -56,23 +61,53 @@ class KeptFiles:
             syncfs(files)
             return self._publish(directory, self._describe(directory, origin))
 
+    def link(self, origin: KeptOrigin, root: int, paths: Sequence[str], *, run_seconds: float) -> None:
+        """Keep files of a container that has ended. Hard links take no time or space, whatever the files' size.
+
+        If the mount's latest set has the same content, that one is renewed instead. Raises OSError.
+        """
+        with self._lock, self._staging() as directory, directory_descriptor(directory / _FILES) as files:
+            if (origin.task_id, origin.target) in self._carried_over:
+                return
+            for parent, name in map(posixpath.split, paths):
+                with _mirrored_directory(root, files, parent) as (source, target):
+                    os.link(name, name, src_dir_fd=source, dst_dir_fd=target, follow_symlinks=False)
+            kept = replace(self._describe(directory, origin), run_seconds=run_seconds)
+            earlier = [each for each in self.all() if each.mount == kept.mount and each.origin.reason is origin.reason]
+            if earlier and _are_identical(self.files_of((latest := earlier[-1]).id), directory / _FILES):
+                renewed = replace(kept, id=latest.id, run_seconds=max(run_seconds, latest.run_seconds))
+                atomic_write(self.root / latest.id / _RECORD, msgspec.json.encode(renewed), sync=Sync.FULL)
+                self._records[latest.id] = renewed
+            else:
+                self._publish(directory, kept)
+                self.collect_garbage()
+
     def discard_of(self, task_id: str, target: str) -> None:
         """Delete what was kept of a task's private copy, because a volume has those files now. Raises OSError."""
-        wanted = (KeptReason.DISCARDED, task_id, posixpath.normpath(target))
-        for kept in self.all():
-            if (kept.origin.reason, kept.origin.task_id, kept.origin.target) == wanted:
-                self.remove(kept.id)
+        mount = (task_id, posixpath.normpath(target))
+        with self._lock:
+            self._carried_over.add(mount)  # its container may not have ended yet
+            for kept in self.all():
+                if kept.origin.reason is KeptReason.DISCARDED and (kept.origin.task_id, kept.origin.target) == mount:
+                    self.remove(kept.id)
+
+    def collect_garbage(self) -> None:
+        """Delete the sets that have expired, and those that exceed the limits. Raises OSError."""
+        with self._lock:
+            for kept in self.all():
+                if kept.expires_at <= self._now():
+                    self.remove(kept.id)
+            if sets := self.all():
+                disk = os.statvfs(self.root)
+                disk_bytes, free_bytes = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+                for kept in sets_to_evict(sets, disk_bytes=disk_bytes, free_bytes=free_bytes):
+                    log.warning("deleting kept files early to bound their disk use", id=kept.id, mount=kept.mount)
+                    self.remove(kept.id)
 
     def all(self) -> list[KeptSet]:
-        """Return every set, oldest first. Raises OSError."""
-        sets = []
-        with self._lock:
-            for directory in list_matching(self.root, "[!.]*"):
-                try:
-                    sets.append(msgspec.json.decode((directory / _RECORD).read_bytes(), type=KeptSet))
-                except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError) as error:
-                    log.warning("ignoring kept files without a valid record", path=directory, error=error)
-        return sorted(sets, key=lambda kept: kept.kept_at)
+        """Return every set, oldest first. Does not wait for other calls. Raises OSError."""
+        records = (self._record(directory) for directory in list_matching(self.root, "[!.]*"))
+        return sorted(filter(None, records), key=lambda kept: kept.kept_at)
 
     def files_of(self, kept_id: str) -> Path:
         return self.root / kept_id / _FILES
@@ -83,11 +118,22 @@ class KeptFiles:
         with self._lock:
             if path_exists(self.root / kept_id):
                 (self.root / kept_id).rename(temporary)
+            self._records.pop(kept_id, None)
         remove_partial(temporary)
 
     def leftovers(self) -> list[str]:
         """Return the temporary directories that a previous daemon left, to be erased."""
         return [str(path) for path in list_matching(self.root, ".*")]
+
+    def _record(self, directory: Path) -> KeptSet | None:
+        with suppress(KeyError):
+            return self._records[directory.name]
+        kept = None
+        try:
+            kept = msgspec.json.decode((directory / _RECORD).read_bytes(), type=KeptSet)
+        except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError) as error:
+            log.warning("ignoring kept files without a valid record", path=directory, error=error)
+        return self._records.setdefault(directory.name, kept)
 
     def _temporary_path(self) -> Path:
         return self.root / f".{os.urandom(6).hex()}"
@@ -150,6 +196,17 @@ def _mirrored_directory(source_root: int, target_root: int, path: str) -> Iterat
             if is_new:
                 copy_attributes(source, target)
             yield source, target
+
+
+def _are_identical(first: Path, second: Path) -> bool:
+    paths = set(_file_paths(first))
+    return paths == set(_file_paths(second)) and all(_has_same_content(first / path, second / path) for path in paths)
+
+
+def _has_same_content(first: Path, second: Path) -> bool:
+    if first.is_symlink() or second.is_symlink():
+        return first.is_symlink() and second.is_symlink() and first.readlink() == second.readlink()
+    return filecmp.cmp(first, second, shallow=False)
 
 
 def _file_paths(root: Path) -> Iterator[str]:

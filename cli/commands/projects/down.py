@@ -12,8 +12,9 @@ from pyswarm.cli.client.remote_build import remove_stack_images
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.stack_volumes import StackVolume, list_stack_volumes, remove_stack_volumes
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.kept_warnings import kept_warnings
 from pyswarm.cli.commands.projects.options import discard_writes_option, project_options, yes_option
-from pyswarm.cli.commands.projects.written_files import confirm_discarding, describe_loss, describe_writes
+from pyswarm.cli.commands.projects.written_files import Writes, confirm_discarding, describe_loss, describe_writes
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import echo_changes
 from pyswarm.cli.commands.task_waits import wait_until_stopped
@@ -25,6 +26,7 @@ from pyswarm.cli.projects.takeover import check_own
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.kept_files import has_writable_folder
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidStackFile, NotFound
 from pyswarm.proto.model.states import NodeState
@@ -109,7 +111,8 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
         volumes = deletable_volumes(
             await list_stack_volumes(client, stack), project, removed=specs, remaining=[row.spec for row in remaining]
         )
-        writes = [] if removal.discard_writes else await describe_writes(client, [row.service for row in removed])
+        services = [row.service for row in removed]
+        writes, notices = Writes() if removal.discard_writes else await describe_writes(client, services)
         if removal.volumes:
             echo_warnings(
                 f"volume {name} is not deleted, because its name does not start with {stack}_: "
@@ -122,10 +125,11 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
             )
         if removal.dry_run:
             _echo_plan(removal, removed, volumes)
-            echo_warnings([describe_loss(writes)] if writes else [])
+            echo_warnings([*notices, describe_loss(writes)] if writes else notices)
             return []
         if writes:
-            return writes
+            return list(writes)
+        echo_warnings(notices)
         await _remove_services(client, stack, removed, is_all=not remaining)
         for row in remaining:
             click.echo(f"Service {row.spec.name} is kept: its profile is not active")
@@ -135,6 +139,8 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
             for image in await remove_stack_images(client, stack, only=only):
                 click.echo(f"Removing image {image}")
         if removal.volumes:
+            if volumes or any(has_writable_folder(spec.task_template) for spec in specs):
+                click.echo(f"Any kept files stay until they expire: `pyswarm volume kept ls --filter stack={stack}`.")
             await _remove_volumes(client, stack, volumes, declared_names(project) if project else set())
         elif volumes:
             click.echo("Data is kept, and the next `pyswarm up` uses it again:")
@@ -173,6 +179,7 @@ async def _remove_services(client: ControlClient, stack: str, rows: Sequence[Ser
     await wait_until_stopped(
         client, [task.id for task in listing.tasks if task.node_id not in lost], notify=echo_stderr
     )
+    echo_warnings(await kept_warnings(client, listing))
 
 
 async def _remove_volumes(

@@ -46,7 +46,7 @@ _PROJECT_OPTIONS = all_of(
 )
 
 discard_writes_option = click.option(
-    "--discard-writes", is_flag=True, help="Discard files that programs wrote into shipped folders, without asking"
+    "--discard-writes", is_flag=True, help="Do not ask before replacing or discarding files that programs wrote"
 )
 remove_orphans_option = click.option(
     "--remove-orphans", is_flag=True, help="Remove services that the Compose file no longer defines"

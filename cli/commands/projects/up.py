@@ -15,6 +15,7 @@ from pyswarm.cli.client.stack_volumes import list_stack_volumes, query_folder
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 from pyswarm.cli.commands.following import run_and_follow
+from pyswarm.cli.commands.kept_warnings import kept_warnings, warn_after_failure
 from pyswarm.cli.commands.projects.conflicts import Conflict, ask_about, record_choices
 from pyswarm.cli.commands.projects.conversion import convert, plan_conversions
 from pyswarm.cli.commands.projects.options import (
@@ -28,6 +29,7 @@ from pyswarm.cli.commands.projects.planning import DeployedStack, ProjectPlan, U
 from pyswarm.cli.commands.projects.rollout import Rollout
 from pyswarm.cli.commands.projects.seeds import drop_used_seeds
 from pyswarm.cli.commands.projects.written_files import (
+    Writes,
     confirm_discarding,
     describe_discarded,
     describe_loss,
@@ -46,6 +48,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.kept_files import has_writable_folder
 from pyswarm.common.values.human import size
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
@@ -189,15 +192,16 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
         if conversions and not options.dry_run:
             volumes = {volume.name for volume in await list_stack_volumes(client, summary.stack)}
             await convert(client, conversions, volumes, quiet=options.quiet)
+            echo_warnings(await kept_warnings(client, deployed.tasks, await client.tasks(stack=summary.stack)))
             return _Questions(summary, uploads=(), writes=())
         replaced = {service.name for service in summary.services if service.replaces_tasks}
         replaced -= {conversion.spec.name for conversion in conversions}
         services = [row.service for row in deployed.rows if row.spec.name in replaced]
-        writes = [] if options.discard_writes else await describe_writes(client, services)
+        writes, notices = Writes() if options.discard_writes else await describe_writes(client, services)
         if options.dry_run:
             risks = [_describe_uploads(plan.uploads)] if plan.uploads else []
-            risks += [describe_loss(writes)] if writes else []
             risks += plan.conflicts.warnings(is_planned=True)
+            risks += [*notices, describe_loss(writes)] if writes else notices
             echo_warnings(risks)
             return _Result(replace(summary, warnings=(*summary.warnings, *risks)), "planned")
         local_wins = plan.conflicts.choices(options.local_wins, prefers_local=options.prefers_local)
@@ -213,13 +217,17 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
             await drop_used_seeds(client, plan.deploy, plan.data_volumes)  # if an earlier `up` did not wait
             return await _finish(settings, client, plan, deployed, options, status="unchanged")
 
+        echo_warnings(notices)
         outcome = await Rollout(settings, client, plan, options).run()
         if outcome.status == "outdated":
             return _Questions(summary, uploads=(), writes=())
         if outcome.error is not None:
+            if any(has_writable_folder(spec.task_template) for spec in (*plan.specs, *deployed.specs.values())):
+                await warn_after_failure(client, deployed.tasks, stack=summary.stack)
             return _Result(summary, outcome.status, (), outcome.error, outcome.failed_service)
         before, deployed = deployed, await read_stack(client, summary.stack)
         echo_warnings(describe_discarded(before.tasks, deployed.tasks))
+        echo_warnings(await kept_warnings(client, before.tasks, deployed.tasks))
         return await _finish(settings, client, plan, deployed, options, status=outcome.status)
 
 

@@ -1,40 +1,60 @@
-"""Ask before `up` or `down` discards what programs have written into shipped folders."""
+"""Warn before `up` or `down` ends tasks that wrote into private copies; ask if a node is too old to keep the files."""
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 import click
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.written_files import written_files
+from pyswarm.cli.client.written_files import TaskWrites, written_files
 from pyswarm.cli.commands.projects.options import confirm
 from pyswarm.cli.records import TaskList
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.kept_files import RETENTION_DAYS
 from pyswarm.common.specs.image_mounts import describe_written_files, has_writable_image_mount
 from pyswarm.proto.model.objects import Service, WrittenFiles
 
 
-async def describe_writes(client: ControlClient, services: Sequence[Service]) -> list[str]:
-    """Return a line for each task of these services that has written files, or whose node cannot tell."""
+class Writes(NamedTuple):
+    """`losses` has a line for each task whose files the user must copy or agree to discard."""
+
+    losses: Sequence[str] = ()
+    warnings: Sequence[str] = ()
+
+
+async def describe_writes(client: ControlClient, services: Sequence[Service]) -> Writes:
+    """Describe each task of these services that has written files, or whose node cannot tell."""
     writers = [service for service in services if has_writable_image_mount(service.spec.task_template)]
-    if not writers:
-        return []
-    lines = []
-    for tasks in await asyncio.gather(*(written_files(client, service.id) for service in writers)):
-        for task in tasks:
-            if task.count:
-                files = WrittenFiles(task.paths, task.count, task.error)
-                lines.append(f"{task.task_name} wrote {describe_written_files(files)}")
-            else:
-                lines.append(f"{task.task_name} may have written files: {task.error}")
-    return lines
+    answers = await asyncio.gather(*(written_files(client, service.id) for service in writers))
+    return classify_writes([task for tasks in answers for task in tasks])
+
+
+def classify_writes(tasks: Sequence[TaskWrites]) -> Writes:
+    """Nothing can be copied from a node that is down, so that is never a question."""
+    losses, warnings = [], []
+    for task in tasks:
+        files = describe_written_files(WrittenFiles(task.paths, task.count, task.error))
+        line = escape_line(
+            f"{task.task_name} wrote {files}"
+            if task.count
+            else f"{task.task_name} may have written files: {task.error}"
+        )
+        if task.is_kept:
+            warnings.append(f"{line}. No later task gets them; the node keeps them for {RETENTION_DAYS} days.")
+        elif task.is_down:
+            warnings.append(f"{line}. That node discards them when it returns, unless it is upgraded first.")
+        else:
+            losses.append(line)
+    return Writes(losses, warnings)
 
 
 def describe_discarded(before: TaskList, after: TaskList) -> Iterator[str]:
-    """Yield a warning for each task that has run and ended meanwhile, such as a one-time step, and wrote files."""
+    """Yield a warning for each task that has run and ended meanwhile, such as a one-time step, and lost files."""
     earlier = {task.id for task in before.tasks}
     for task in after.tasks:
         service, files = after.services.get(task.service_id), task.status.discarded_files
-        if task.id not in earlier and service is not None and files is not None:
+        if task.id not in earlier and service is not None and files is not None and not files.is_kept:
             yield (
                 f"what service {service.spec.name} wrote into shipped folders ended with its task: "
                 f"{describe_written_files(files)}. To keep such files, mount their directory as data."
@@ -47,6 +67,6 @@ def describe_loss(writes: Sequence[str]) -> str:
 
 def confirm_discarding(writes: Sequence[str]) -> None:
     """Raises FailedPrecondition without a terminal, and ends the command if the user declines."""
-    keep = "To keep them, copy them first: `pyswarm service cp TASK:PATH .`."
+    keep = "To keep them, upgrade their nodes, or copy them first: `pyswarm service cp TASK:PATH .`."
     if not confirm(describe_loss(writes), "Discard them?", remedy=f"{keep} To discard them, add --discard-writes."):
         raise click.ClickException(f"nothing was changed\n{keep}")

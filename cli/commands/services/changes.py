@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
 from typing import Any
 
 import click
@@ -12,6 +13,7 @@ from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.kept_warnings import warning_about_kept_files
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
@@ -173,7 +175,7 @@ async def _goal(client: ControlClient, service: Service, *, detach: bool, is_rol
 
 
 async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False, detach: bool, quiet: bool) -> None:
-    async with connect(settings) as client:
+    async with connect(settings) as client, AsyncExitStack() as afterwards:
         service = await client.service(name)
         if service.previous_spec is None:
             raise FailedPrecondition(
@@ -184,6 +186,7 @@ async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False
         logins = await logins_to_send(settings, client, [service.previous_spec]) if with_logins else {}
         if any(route.options.is_protected for route in service.spec.endpoint_spec.routes):
             echo_warnings(_opened_routes(service.spec, service.previous_spec))
+        await afterwards.enter_async_context(warning_about_kept_files(client, () if detach else [service]))
         await client.update_service(service, service.previous_spec, rollback=True, logins=logins)
         if service.previous_spec.replicas_max == 0 and (replicas := service.spec.replicas_max):
             scale = f"`pyswarm service scale {service.spec.name}={replicas}` starts it again"

@@ -10,6 +10,7 @@ from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.kept_warnings import warning_about_kept_files
 from pyswarm.cli.commands.services.image_pinning import pin_stack_images, resolve_image_option
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import (
@@ -91,12 +92,14 @@ def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
 
 async def _rollback(settings: Settings, name: str, *, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
-        ids = {row.service.spec.name: row.service.id for row in await client.services(stack=name)}
+        current = [row.service for row in await client.services(stack=name)]
+        ids = {service.spec.name: service.id for service in current}
         goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
-        changes = await client.rollback_stack(name, warn=echo_warnings)
-        echo_changes(changes)
-        services = [c for c in changes if c.kind == "service" and c.action != "removed"]
-        goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in services]
-        rows = () if detach else await client.services(stack=name)
-        routed = {row.service.spec.name for row in rows if row.service.spec.endpoint_spec.routes}
-        await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=name, routed=routed)
+        async with warning_about_kept_files(client, () if detach else current):
+            changes = await client.rollback_stack(name, warn=echo_warnings)
+            echo_changes(changes)
+            services = [c for c in changes if c.kind == "service" and c.action != "removed"]
+            goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in services]
+            rows = () if detach else await client.services(stack=name)
+            routed = {row.service.spec.name for row in rows if row.service.spec.endpoint_spec.routes}
+            await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=name, routed=routed)

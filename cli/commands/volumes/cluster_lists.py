@@ -46,7 +46,7 @@ from pyswarm.proto.v1.volumes_pb2 import PoolStatus
 _MAX_CAUSES: Final = 10
 
 
-class _Results(NamedTuple):
+class NodeResults(NamedTuple):
     """Both lists are sorted by node name."""
 
     reports: list[tuple[Node, pb.NodeStorageReport]]
@@ -59,7 +59,7 @@ def list_volumes_of_nodes(settings: Settings, filter_texts: Sequence[str], *, fo
     filters.flag("dangling")
     render_list([], NODE_VOLUME_COLUMNS, format_=format_)
     only_names = quiet and format_ in ("", "table")
-    results = run(_query(settings, filters, volume_sizes=not only_names))
+    results = run(query_storage(settings, filters, volume_sizes=not only_names))
     rows = node_volume_rows(results.reports, filters)
     reports, node_names = run(_managed_volumes(settings))
     if filters.values("node"):
@@ -71,25 +71,26 @@ def list_volumes_of_nodes(settings: Settings, filter_texts: Sequence[str], *, fo
         row_keys = {(row["Name"], row["NodeID"]) for row in rows}
         reports = [report for report in reports if (report.volume.name, report.volume.node_id) in row_keys]
         echo_warnings(old_copy_warnings(reports, now=SYSTEM_CLOCK.now()))
-    _fail_if_incomplete(results)
+    fail_if_incomplete(results)
 
 
 def show_disk_usage_of_nodes(settings: Settings, filter_texts: Sequence[str], *, format_: str) -> None:
     filters = parse_filters(filter_texts, ("node", "type"), choices={"type": TYPES})
     render_list([], NODE_TOTALS_COLUMNS, format_=format_)
-    results = run(_query(settings, filters, totals=True))
+    results = run(query_storage(settings, filters, totals=True))
     reports, _ = run(_managed_volumes(settings))
     rows = node_totals_rows(results.reports, filters, copy_totals(reports))
     echo_list(rows, NODE_TOTALS_COLUMNS, format_=format_, quiet=False)
-    _fail_if_incomplete(results)
+    fail_if_incomplete(results)
 
 
-async def _query(settings: Settings, filters: Filters, *, totals: bool = False, volume_sizes: bool = False) -> _Results:
+async def query_storage(settings: Settings, filters: Filters, **wanted: bool) -> NodeResults:
+    """Ask the nodes of the filter `node`, or else all. `wanted` are the options of `query_nodes`."""
     async with connect(settings) as client:
         selected = [await client.node(name) for name in filters.values("node")] or _native_nodes(await client.nodes())
         nodes = {node.id: node for node in sorted(selected, key=lambda node: natural_key(node_name(node)))}
-        reports, failures = await query_nodes(client.channel, list(nodes), totals=totals, volume_sizes=volume_sizes)
-    return _Results(
+        reports, failures = await query_nodes(client.channel, list(nodes), **wanted)
+    return NodeResults(
         [(node, reports[id]) for id, node in nodes.items() if id in reports],
         [(node, failures[id]) for id, node in nodes.items() if id in failures],
     )
@@ -108,7 +109,7 @@ def _native_nodes(nodes: Sequence[Node]) -> list[Node]:
     return [node for node in nodes if not node.description.runtime]
 
 
-def _fail_if_incomplete(results: _Results) -> None:
+def fail_if_incomplete(results: NodeResults) -> None:
     """Print the first few causes, then raise an error that names every node without an answer."""
     if not results.failures:
         return

@@ -277,7 +277,7 @@ def _mount(mount: Mount) -> str:
     notes = " (in memory)" * mount.in_memory + f" (creates subpath {mount.subpath})" * mount.create_subpath
     notes += " (single node)" * mount.single_node
     if mount.type is MountType.IMAGE:
-        access = " (writable, discarded with the task)" if mount.writable else " (read-only)"
+        access = " (writable, private to the task)" if mount.writable else " (read-only)"
         notes += f" (subpath {mount.subpath})" * bool(mount.subpath)
     notes += f" (seeded from {mount.seed_image})" * bool(mount.seed_image)
     notes += f" (merged from {mount.merge_image})" * bool(mount.merge_image)

@@ -9,10 +9,11 @@ from typing import Final, NamedTuple
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import InvalidArgument, PermissionDenied
+from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import relay_pb2 as pb
+from pyswarm.proto.v1.runtime_pb2 import KeptFilesRequest
 
 PORTS_MAX: Final = 64
 _PORT_NUMBERS: Final = range(1, 65536)
@@ -42,6 +43,11 @@ _RULES: Final[Mapping[str, OperationRule]] = {
 IMAGE_ACTIONS: Final[Mapping[str, str]] = {"build": "image.build", "load": "image.load"}
 """The operations that concern no task, with their audit actions. relay/images.py has their rules."""
 
+KEPT_FILE_ACTIONS: Final[Mapping[str, str]] = {
+    "read_kept_files": "kept-files.copy-from",
+    "remove_kept_files": "kept-files.remove",
+}
+
 
 def rule_of_request(request: pb.RelayRequest) -> OperationRule:
     """Raises InvalidArgument for a request that can never work."""
@@ -63,7 +69,23 @@ def rule_of_request(request: pb.RelayRequest) -> OperationRule:
 def audit_action_of(request: pb.RelayRequest) -> str:
     """Return the action of a request that may be invalid; "" if it has none."""
     operation = request.WhichOneof("operation") or ""
-    return IMAGE_ACTIONS.get(operation) or _RULES.get(operation, OperationRule()).audit_action
+    return {**IMAGE_ACTIONS, **KEPT_FILE_ACTIONS}.get(operation) or _RULES.get(operation, OperationRule()).audit_action
+
+
+def check_kept_files_permitted(rights: Rights, snapshot: Snapshot, request: KeptFilesRequest) -> None:
+    """Raise SwarmError unless the caller may read and remove a service's kept files, as with `cp` in its tasks."""
+    if not rights.has_kept_files(stack=request.stack, service=request.service):
+        raise NotFound(f"no such kept files: {request.id}", remedy="`pyswarm volume kept ls` lists them.")
+    if rights.role < UserRole.OPERATOR:
+        raise PermissionDenied(
+            "copying or removing kept files needs the role operator", remedy="Ask an operator or an admin to do it."
+        )
+    service = None if rights.is_admin else snapshot.service_by_name(request.service)
+    if service is not None and next(ServiceRules(rights, snapshot).change_refusals(service), None) is not None:
+        raise PermissionDenied(
+            f"only an admin may change service {request.service}, or copy or remove its kept files",
+            remedy="Ask an admin to do it.",
+        )
 
 
 def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.RelayRequest) -> None:

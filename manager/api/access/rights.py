@@ -36,6 +36,10 @@ class Rights(Struct, frozen=True):
     def has_stack(self, stack: str) -> bool:
         return self.scope is None or self.scope.has_stack(stack)
 
+    def has_kept_files(self, *, stack: str, service: str) -> bool:
+        """The service may be gone. Its name counts too, because `stack` is only a label of its container, if any."""
+        return self.scope is None or (self.scope.has_name(service) and (not stack or self.scope.has_stack(stack)))
+
     def can_read_image(self, image: ClusterImage) -> bool:
         return not image.stack or self.has_stack(image.stack)
 

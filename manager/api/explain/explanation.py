@@ -282,15 +282,16 @@ def explained_tasks(snapshot: Snapshot, explanation: Explanation) -> tuple[Revis
 
 
 def _discarded_file_facts(tasks: Iterable[Task]) -> list[str]:
-    """Return one line, about the latest task that has lost files written in an image mount; none if no task has."""
+    """Return one line, about the latest task that has left files in an image mount; none if no task has."""
     writers = [(task, task.status.discarded_files) for task in tasks if task.status.discarded_files is not None]
     if not writers:
         return []
     task, files = max(writers, key=lambda writer: writer[0].status.timestamp)
     others = f" ({len(writers) - 1} more did so too)" if writers[1:] else ""
+    kept = "; its node keeps them for a time (`pyswarm volume kept ls`)" if files.is_kept else ""
     return [
         f"task {task.id[:12]} wrote files in an image mount, which no later task gets{others}: "
-        f"{describe_written_files(files)}; to keep such files, mount a volume on their directory"
+        f"{describe_written_files(files)}{kept}; for such files to stay in place, mount a volume on their directory"
     ]
 
 

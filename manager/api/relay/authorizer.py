@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING, Final
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.rules.container_choice import check_container_name
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.manager.api.access.relay import audit_action_of, check_permitted, rule_of_request
+from pyswarm.manager.api.access.relay import (
+    audit_action_of,
+    check_kept_files_permitted,
+    check_permitted,
+    rule_of_request,
+)
 from pyswarm.manager.api.audit.operations import shorten
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights, visible_part
@@ -72,6 +77,21 @@ class Authorizer:
         await self._recorder.record(audit_action_of(request), shorten(",".join(request.build.request.tags)))
         self._invite(node, stream_id, address)
         return pb.RelayedTask(node_id=node.id, node_name=node_name(node), stack=stack)
+
+    async def authorize_kept_files(self, stream_id: str, request: pb.RelayRequest) -> pb.RelayedTask:
+        """Like `authorize`, for a set of kept files on the node that the request names."""
+        files = request.read_kept_files if request.HasField("read_kept_files") else request.remove_kept_files
+        address, action, name = self._relay_address(), audit_action_of(request), shorten(f"{files.service}/{files.id}")
+        await self._consensus.read_barrier()
+        try:
+            check_kept_files_permitted(caller_rights(), self._store.view, files)
+        except PermissionDenied as error:
+            self._recorder.record_refusal(action, name, error)
+            raise
+        node = await self._connected_node(files.node_id)
+        await self._recorder.record(action, name)
+        self._invite(node, stream_id, address)
+        return pb.RelayedTask(node_id=node.id, node_name=node_name(node))
 
     async def invite_node(self, stream_id: str, node_id: str, task_id: str = "") -> pb.RelayedTask:
         """Invite a node to a stream of this manager's own. The caller has checked the rights."""

@@ -15,6 +15,7 @@ from pyswarm.common.rpc.forward import LeaderForwarder
 from pyswarm.common.rpc.handlers import ReportedRefusal
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.rpc.relay import STREAM_ID_KEY
+from pyswarm.manager.api.access.relay import KEPT_FILE_ACTIONS
 from pyswarm.manager.api.audit.auditor import current_call, note_request
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.logs import LogBroker
@@ -109,6 +110,8 @@ class RelayServicer:
     async def Authorize(self, request: pb.AuthorizeRelayRequest, _context: Any) -> pb.RelayedTask:
         if request.request.HasField("build") or request.request.HasField("load"):
             return await self._authorizer.authorize_image_operation(request.stream_id, request.request, self._images)
+        if request.request.WhichOneof("operation") in KEPT_FILE_ACTIONS:
+            return await self._authorizer.authorize_kept_files(request.stream_id, request.request)
         return await self._authorizer.authorize(request.stream_id, request.request)
 
     async def LocateImageForClient(self, request: pb.LocateImageRequest, _context: Any) -> layers_pb2.AssignedImage:

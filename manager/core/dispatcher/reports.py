@@ -117,7 +117,8 @@ def _storable_folders(snapshot: Snapshot, task: Task, folders: Sequence[HostFold
 
 def _storable_files(snapshot: Snapshot, files: WrittenFiles) -> WrittenFiles | None:
     paths = tuple(path[:_PATH_MAX] for path in files.paths[:WRITTEN_PATHS_MAX])
-    bounded = WrittenFiles(paths, max(files.count, len(paths)), files.error[:TEXT_MAX])
+    is_kept = files.is_kept and can_store(snapshot, "WrittenFiles.is_kept")
+    bounded = WrittenFiles(paths, max(files.count, len(paths)), files.error[:TEXT_MAX], is_kept)
     return bounded if can_store(snapshot, "TaskStatus.discarded_files") else None
 
 

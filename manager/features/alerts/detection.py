@@ -28,6 +28,7 @@ from pyswarm.manager.features.alerts.predicates.findings import (
     incomplete_detection,
     merge_findings,
 )
+from pyswarm.manager.features.alerts.predicates.kept_files import kept_file_alerts
 from pyswarm.manager.features.alerts.predicates.routes import proxies_to_ask, request_counters, route_alerts
 from pyswarm.manager.features.alerts.predicates.services import service_alerts
 from pyswarm.manager.features.alerts.predicates.stuck import overdue_run_alerts, restarting_container_alerts
@@ -56,7 +57,7 @@ _VOLUME_RULES: Final = _rules("Volume", "ClusterBackup", "BackupTarget")
 _ROUTE_RULES: Final = _rules("Proxy", "Route")
 _NODE_RULES: Final = _rules("Node", "Disk")
 _SERVICE_RULES: Final = _rules("Replicas", "Port", "Tasks", "OutOfMemory", "Update", "CronRunFailed", "Autoscaler")
-_METRIC_RULES: Final = _NODE_RULES + _SERVICE_RULES + _rules("RootCA", "LeaderChanges", "Container")
+_METRIC_RULES: Final = _NODE_RULES + _SERVICE_RULES + _rules("RootCA", "LeaderChanges", "Container", "FilesKept")
 
 SNAPSHOT_RULES: Final[tuple[tuple[str, tuple[str, ...], Callable[[Snapshot, float], Findings]], ...]] = (
     ("the reboots", _rules("Reboot"), reboot_alerts),
@@ -178,6 +179,7 @@ class Detector:
                 _rules("Container"),
                 lambda: restarting_container_alerts(snapshot, usage.nodes, firing),
             ),
+            _isolated("the kept files", _rules("FilesKept"), lambda: kept_file_alerts(snapshot, usage.nodes)),
             _isolated("the root CA", _rules("RootCA"), lambda: cluster.root_ca_alerts(snapshot, metrics, now=now)),
             _isolated(
                 "the leader changes",

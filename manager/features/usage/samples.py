@@ -5,10 +5,12 @@ from typing import Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from pyswarm.common.rules.agent_features import USAGE_SAMPLES
+from pyswarm.common.rules.kept_files import bounded_sets
 from pyswarm.common.usage_rows import METRIC_MAX, ROW_BYTES, are_valid_rows, bounded_containers
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import usage_pb2 as pb
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 
 RECENT_PERIODS: Final = 3
 """A sample that is older than this many periods counts as missing."""
@@ -44,6 +46,7 @@ class Sample(NamedTuple):
     offsets: dict[str, int]
     rows: bytes
     restarting_containers: tuple[pb.RestartingContainer, ...] = ()
+    kept_files: tuple[KeptFileSet, ...] = ()
 
 
 def is_usable(node: Node, received: ReceivedSample, moment: EvaluationTime) -> bool:
@@ -75,9 +78,8 @@ def decode_sample(packed: bytes) -> Sample | None:
     machine.DiscardUnknownFields()
     machine_copy = pb.MachineUsage.FromString(machine.SerializeToString())
     offsets = dict(zip(task_ids.split(" "), range(0, len(rows), ROW_BYTES), strict=False))
-    return Sample(
-        machine_copy, message.mean_cpu_cores, offsets, rows, bounded_containers(message.restarting_containers)
-    )
+    containers, kept_files = bounded_containers(message.restarting_containers), bounded_sets(message.kept_files)
+    return Sample(machine_copy, message.mean_cpu_cores, offsets, rows, containers, kept_files)
 
 
 def why_node_is_missing(

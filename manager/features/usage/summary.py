@@ -23,6 +23,7 @@ from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import reservations_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import usage_pb2 as pb
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
@@ -63,6 +64,7 @@ class NodeSummary(NamedTuple):
     reserved_nano_cpus: int
     reserved_memory_bytes: int
     restarting_containers: tuple[pb.RestartingContainer, ...] = ()
+    kept_files: tuple[KeptFileSet, ...] = ()
 
 
 @dataclass(slots=True)
@@ -104,8 +106,9 @@ def _add_node(summary: Summary, snapshot: Snapshot, node: Node, received: Receiv
     if sample is None:
         summary.nodes[node.id] = NodeSummary(None, why_node_is_missing(node, received, summary.moment), 0.0, *counts)
     else:
+        reported = (sample.restarting_containers, sample.kept_files)
         summary.nodes[node.id] = NodeSummary(
-            sample.machine, pb.MISSING_REASON_NONE, sample.mean_cpu_cores, *counts, sample.restarting_containers
+            sample.machine, pb.MISSING_REASON_NONE, sample.mean_cpu_cores, *counts, *reported
         )
 
 

@@ -59,6 +59,12 @@ class Operations:
         if operation == "load" and self._images is not None:
             await self._images().load(inputs, outbox)
             return
+        if operation == "read_kept_files":
+            await _copy_archive(self._stub.ReadKeptFiles(request.read_kept_files), outbox)
+            return
+        if operation == "remove_kept_files":
+            await self._stub.RemoveKeptFiles(request.remove_kept_files, timeout=_FOREVER_SECONDS)
+            return
         container = await self._running_container(request.target, request.container)
         match operation:
             case "exec":
@@ -75,7 +81,7 @@ class Operations:
                 await outbox.put(pb.RelayOutput(stat=await self._stub.StatFile(request.stat_file)))
             case "read_files":
                 request.read_files.id = container.id
-                await self._read_files(request.read_files, outbox)
+                await _copy_archive(self._stub.ReadFiles(request.read_files), outbox)
             case "write_files":
                 request.write_files.id = container.id
                 await self._write_files(request.write_files, inputs)
@@ -117,14 +123,6 @@ class Operations:
                 remedy="Leave out --privileged, or run `pyswarm container exec --privileged` as root on that node.",
             )
 
-    async def _read_files(self, request: runtime_pb2.FileRequest, outbox: Outbox) -> None:
-        call = self._stub.ReadFiles(request)
-        try:
-            async for chunk in call:
-                await outbox.put_data("data", chunk.data)
-        finally:
-            call.cancel()
-
     async def _write_files(self, first: runtime_pb2.WriteFilesRequest, inputs: Inputs) -> None:
         is_truncated = False
 
@@ -159,6 +157,14 @@ class Operations:
             raise FailedPrecondition(f"task {name} has ended", remedy="Start the forward again to get another task.")
 
         await run_together(dial_connections, wait_for_exit)
+
+
+async def _copy_archive(call: Any, outbox: Outbox) -> None:
+    try:
+        async for chunk in call:
+            await outbox.put_data("data", chunk.data)
+    finally:
+        call.cancel()
 
 
 async def _exec_inputs(first: runtime_pb2.ExecInput, inputs: Inputs) -> AsyncIterator[runtime_pb2.ExecInput]:

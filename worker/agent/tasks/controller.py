@@ -538,7 +538,7 @@ class TaskController:
         self._record_state(state, message, err, node_condition, container=container, discarded_files=files)
 
     async def _discarded_files(self) -> WrittenFiles | None:
-        """Log and return what an ended task has written in its image mounts; None if nothing."""
+        """Keep, log and return what an ended task has written in its image mounts; None if nothing."""
         if self._record.state < TaskState.STARTING or not has_writable_image_mount(self.spec):
             return None
         try:
@@ -548,10 +548,11 @@ class TaskController:
         if files == WrittenFiles():
             return None
         log.warning(
-            "files that a task wrote in its image mounts are discarded with it",
+            "no later task gets the files that a task wrote in its image mounts",
             task=self.task_id,
             service=self._record.accepted.service_name,
             files=describe_written_files(files),
+            kept=files.is_kept,
         )
         return files
 

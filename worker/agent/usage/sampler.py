@@ -19,6 +19,7 @@ from pyswarm.common.usage_rows import TaskRow, pack_sample, sample_period_second
 from pyswarm.common.values.container_name import task_id_of
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.v1 import runtime_pb2, usage_pb2
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 from pyswarm.worker.agent.usage.rates import (
     Reading,
     combine_rows,
@@ -51,7 +52,10 @@ class UsageSampler:
         data_directory: Path,
         heartbeat_period_seconds: Callable[[], float],
         restarting_containers: Callable[[], Sequence[usage_pb2.RestartingContainer]] = tuple,
+        get_kept_files: Callable[[], Awaitable[Sequence[KeptFileSet]]] | None = None,
     ) -> None:
+        self._get_kept_files = get_kept_files
+        self._kept_files: Sequence[KeptFileSet] = ()
         self._restarting_containers = restarting_containers
         self._containers = containers
         self._get_stats = get_stats
@@ -78,6 +82,7 @@ class UsageSampler:
 
     async def _sample(self, group: asyncio.TaskGroup) -> bytes:
         disk, rows = await self._sample_disk(group), await self._sample_tasks()
+        await self._update_kept_files()
         try:
             self._machine = extend_window(self._machine, read_machine(asyncio.get_running_loop().time()))
         except OSError as error:
@@ -92,7 +97,17 @@ class UsageSampler:
             mean_cpu_cores=mean_cpu_cores,
             rows=rows,
             restarting_containers=self._restarting_containers(),
+            kept_files=self._kept_files,
         )
+
+    async def _update_kept_files(self) -> None:
+        """While the runtime does not answer, its last answer is sent, so that no alert ends."""
+        try:
+            if self._get_kept_files is not None:
+                self._kept_files = await self._get_kept_files()
+            self._failing.discard("kept files")
+        except SwarmError as error:
+            self._warn_once("kept files", error)
 
     async def _sample_tasks(self) -> dict[str, TaskRow]:
         containers = self._containers()

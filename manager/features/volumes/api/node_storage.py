@@ -19,6 +19,7 @@ from pyswarm.proto.errors import PermissionDenied, SwarmError
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import node_storage_pb2_grpc
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSets
 from pyswarm.proto.v1.runtime_pb2 import Volume
 
 
@@ -42,6 +43,9 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
                 error.message, error.remedy, error.args = masked, "Ask an admin.", (masked,)
             raise
         report = pb.NodeStorageReport.FromString(answer)
+        if request.kept_files:
+            sets = (k for k in report.kept_files.sets if rights.has_kept_files(stack=k.stack, service=k.service))
+            return pb.NodeStorageReport(kept_files=KeptFileSets(sets=sets))
         if request.totals:
             return pb.NodeStorageReport(totals=report.totals)
         # A node can have thousands of volumes, which is too slow for the event loop.

@@ -1,7 +1,9 @@
 """Real containers with image mounts and seeded volumes."""
 
 import asyncio
+import io
 import os
+import tarfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -13,7 +15,7 @@ from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -166,3 +168,32 @@ async def test_a_labelled_volume_changes_its_owner_only_while_it_is_empty(shared
     used = volume("used", "/data", volume=labelled)
     await output(shared_host, "b", "touch /data/x", used)
     assert await output(shared_host, "c", "stat -c %u /data /data/x", used, user="7") == ["0", "0"]
+
+
+async def kept_files(host: RuntimeHost, service: str) -> dict[str, dict[str, bytes]]:
+    """Return a service's kept files by their mount, and remove them."""
+    files = {}
+    for kept in (await host.stub.ListKeptFiles(pb.ListKeptFilesRequest())).sets:
+        if kept.service == service:
+            with pytest.raises(NotFound):
+                await host.stub.RemoveKeptFiles(pb.KeptFilesRequest(id=kept.id, service="another"))
+            request = pb.KeptFilesRequest(id=kept.id, service=service)
+            archive = io.BytesIO(b"".join([chunk.data async for chunk in host.stub.ReadKeptFiles(request)]))
+            with tarfile.open(fileobj=archive) as tar:
+                contents = {entry.name: tar.extractfile(entry) for entry in tar if entry.isfile()}
+                files[kept.target] = {name: file.read() for name, file in contents.items() if file}
+            await host.stub.RemoveKeptFiles(request)
+    return files
+
+
+@pytest.mark.parametrize("is_requested", [True, False])
+async def test_written_files_are_kept_once(shared_host: RuntimeHost, image: str, is_requested: bool) -> None:
+    script = "cd /site; mkdir up; echo row > up/db; echo x >> index; mv lib/a a; rm lib/b; echo key > /conf"
+    mounts = mounted(image, "/site", "site", writable=True), mounted(image, "/conf", "site/lib/a", writable=True)
+    await output(shared_host, "c", script, *mounts, labels={**TASK, "pyswarm.service.name": "keeper"})
+    expected = {"/site": {"./index": b"new\nx\n", "./up/db": b"row\n"}, "/conf": {"./a": b"key\n"}}
+    if is_requested:
+        assert (await shared_host.stub.ListWrittenFiles(pb.ListWrittenFilesRequest(task_id="t1", keep=True))).is_kept
+        assert await kept_files(shared_host, "keeper") == expected
+    await shared_host.remove("c")
+    assert await kept_files(shared_host, "keeper") == ({} if is_requested else expected)

@@ -1,12 +1,15 @@
 """The store of kept files."""
 
 import os
+from itertools import count
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
-from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason
+from pyswarm.agent_runtime.volume.kept import records
+from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason, KeptSet
 from pyswarm.agent_runtime.volume.kept.store import KeptFiles
 
 
@@ -61,3 +64,59 @@ def test_only_the_carried_over_private_copy_is_discarded(store: KeptFiles, folde
     others = {save(store, folder, "a"), save(store, folder, "a", of=origin(KeptReason.DISCARDED, "t2"))}
     store.discard_of("t1", "/config/")
     assert set(os.listdir(store.root)) == others
+
+
+def end_task(store: KeptFiles, parent: Path, task_id: str, content: str, *, run_seconds: float = 1.0) -> Path:
+    (file := parent / task_id / "db").parent.mkdir()
+    file.write_text(content)
+    with directory_descriptor(file.parent) as root:
+        store.link(origin(KeptReason.DISCARDED, task_id), root, ["db"], run_seconds=run_seconds)
+    return file
+
+
+def test_a_private_copy_is_linked_and_an_identical_one_renews_it(store: KeptFiles, tmp_path: Path) -> None:
+    file = end_task(store, tmp_path, "t1", "rows", run_seconds=60)
+    (first,) = store.all()
+    assert (store.files_of(first.id) / "db").samefile(file)
+    end_task(store, tmp_path, "t2", "rows")
+    for instance in (store, KeptFiles(store.root, lambda: 0.0)):
+        assert [(each.id, each.origin.task_id, each.run_seconds) for each in instance.all()] == [(first.id, "t2", 60)]
+    end_task(store, tmp_path, "t3", "ROWS")
+    assert len(os.listdir(store.root)) == 2
+
+
+def test_a_copy_that_was_carried_over_is_not_kept_later(store: KeptFiles, tmp_path: Path) -> None:
+    store.discard_of("t1", "/config")
+    end_task(store, tmp_path, "t1", "rows")
+    assert store.all() == []
+
+
+def test_sets_expire_after_thirty_days(store: KeptFiles, folder: Path) -> None:
+    kept_id = save(store, folder, "a")
+    KeptFiles(store.root, lambda: 999.0 + 30 * 86400).collect_garbage()
+    assert os.listdir(store.root) == [kept_id]
+    KeptFiles(store.root, lambda: 1000.0 + 30 * 86400).collect_garbage()
+    assert os.listdir(store.root) == []
+
+
+def test_a_crash_loop_leaves_a_bounded_number_of_sets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(records, "SPARE_SETS_MAX", 1)
+    store = KeptFiles(tmp_path / "kept", count().__next__)
+    for number, run_seconds in enumerate((5, 1000, 1, 1, 1)):
+        end_task(store, tmp_path, f"t{number}", str(number), run_seconds=run_seconds)
+    assert [each.origin.task_id for each in store.all()] == ["t0", "t1", "t4"]
+
+
+def test_the_largest_user_of_a_full_disk_loses_only_its_spare_sets() -> None:
+    def a_set(at: int, service: str, gib: float, reason: KeptReason = KeptReason.DISCARDED) -> KeptSet:
+        of = replace(origin(reason), service=service)
+        return KeptSet(id=f"{service}{at}", origin=of, kept_at=at, paths=(), count=1, size_bytes=int(gib * 2**30))
+
+    sets = [a_set(0, "loop", 50), *(a_set(at, "loop", 4) for at in range(1, 5))]
+    sets += [a_set(at, "other", 0.5) for at in range(3)]
+    sets += [a_set(at, "merge", 9, KeptReason.CONFLICT) for at in range(3)]
+
+    def evicted(free_gib: int) -> list[str]:
+        return [each.id for each in records.sets_to_evict(sets, disk_bytes=100 * 2**30, free_bytes=free_gib * 2**30)]
+
+    assert (evicted(20), evicted(0)) == (["loop3"], ["loop3", "loop2"])

@@ -1,13 +1,15 @@
 """The relay's pure parts: which task a target means, who may enter it, and the token bucket."""
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 from lib.builders import a_node, a_revision, a_service, a_task
 
 from pyswarm.common.rpc.relay import CHUNK_BYTES
-from pyswarm.manager.api.access.relay import check_permitted, rule_of_request
+from pyswarm.manager.api.access.relay import check_kept_files_permitted, check_permitted, rule_of_request
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
+from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.relay.budget import BYTE_SECONDS, MESSAGE_SECONDS, RelayBudget
 from pyswarm.manager.api.relay.targets import choose_task
 from pyswarm.manager.store.snapshot import Snapshot
@@ -16,6 +18,7 @@ from pyswarm.proto.model.spec import ContainerSpec, Mount
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import relay_pb2 as pb
+from pyswarm.proto.v1.runtime_pb2 import KeptFilesRequest
 
 WEB, DB, IDLE = a_service("svc1", name="web", replicas=5), a_service("svc2", name="db"), a_service("svc3", name="idle")
 SNAPSHOT = Snapshot.of(
@@ -117,6 +120,28 @@ def test_an_elevated_task_needs_an_admin_after_its_service_was_changed_or_remove
     updated = a_service("svc2", name="db", spec_version=2)
     assert not is_permitted(OPERATOR, {"attach": {}}, updated, a_revision(updated), a_revision(ELEVATED))
     assert not is_permitted(OPERATOR, {"attach": {}}, a_revision(ELEVATED))
+
+
+@pytest.mark.parametrize(
+    ("role", "stack", "service", "error"),
+    [
+        (UserRole.OPERATOR, "shop", "shop_web", None),
+        (UserRole.OPERATOR, "", "shop_web", None),
+        (UserRole.VIEWER, "shop", "shop_web", PermissionDenied),
+        (UserRole.OPERATOR, "blog", "shop_web", NotFound),
+        (UserRole.OPERATOR, "shop", "blog_web", NotFound),
+    ],
+)
+def test_kept_files_need_an_operator_of_their_stack(role: UserRole, stack: str, service: str, error: Any) -> None:
+    with pytest.raises(error) if error else nullcontext():
+        request = KeptFilesRequest(stack=stack, service=service)
+        check_kept_files_permitted(Rights(role, Scope(("shop",))), SNAPSHOT, request)
+
+
+def test_the_kept_files_of_an_elevated_service_need_an_admin() -> None:
+    check_kept_files_permitted(UNRESTRICTED, Snapshot.of(ELEVATED), KeptFilesRequest(service="db"))
+    with pytest.raises(PermissionDenied, match="only an admin"):
+        check_kept_files_permitted(OPERATOR, Snapshot.of(ELEVATED), KeptFilesRequest(service="db"))
 
 
 def test_a_privileged_exec_needs_an_admin_and_top_only_a_viewer() -> None:

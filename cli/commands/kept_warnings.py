@@ -1,0 +1,98 @@
+"""Warn about the files that nodes have kept while a command replaced or removed tasks.
+
+Nodes are asked only about tasks with writable folders. Sets are matched by their tasks, so no clocks are compared.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from contextlib import asynccontextmanager
+from typing import Final
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.node_storage import query_nodes
+from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.records import TaskList
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.agent_features import KEPT_FILES
+from pyswarm.common.rules.kept_files import DISCARDED, RETENTION_DAYS, describe_kept, has_writable_folder
+from pyswarm.common.specs.image_mounts import has_writable_image_mount
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.spec import TaskSpec
+from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
+
+_SETS_MAX: Final = 5
+_QUERY_SECONDS: Final = 5.0
+_NO_TASKS: Final = TaskList((), {}, {}, {})
+
+
+@asynccontextmanager
+async def warning_about_kept_files(client: ControlClient, services: Iterable[Service]) -> AsyncIterator[None]:
+    """Warn after a block that rolls these services back and waits for them, also if it fails."""
+    ids = [
+        service.id
+        for service in services
+        if any(spec and has_writable_folder(spec.task_template) for spec in (service.spec, service.previous_spec))
+    ]
+    before = await client.tasks(service_ids=ids) if ids else _NO_TASKS
+    try:
+        yield
+    except SwarmError:
+        await warn_after_failure(client, before)
+        raise
+    if ids:
+        echo_warnings(await kept_warnings(client, before, await client.tasks(service_ids=ids)))
+
+
+async def warn_after_failure(client: ControlClient, before: TaskList, *, stack: str = "") -> None:
+    """Warn about the services of `before`, or about a stack. The command's own error matters more than one of this."""
+    if stack or before.tasks:
+        try:
+            after = await client.tasks(service_ids=() if stack else list(before.services), stack=stack)
+        except SwarmError:
+            after = _NO_TASKS  # `kept_warnings` reports the managers' failure
+        echo_warnings(await kept_warnings(client, before, after))
+
+
+async def kept_warnings(client: ControlClient, before: TaskList, after: TaskList = _NO_TASKS) -> list[str]:
+    """Return warnings about what was kept between two listings of the same services' tasks."""
+    earlier, unended = {task.id for task in before.tasks}, {t.id for t in after.tasks if not t.state.is_terminal}
+    copies = _tasks_with(has_writable_image_mount, before)
+    ended = {task.id: task.node_id for task in copies if not task.state.is_terminal and task.id not in unended}
+    started = {task.id: task.node_id for task in _tasks_with(has_writable_folder, after) if task.id not in earlier}
+    nodes = {**before.nodes, **after.nodes}
+    node_ids = [
+        node.id
+        for node in filter(None, map(nodes.get, {*ended.values(), *started.values()}))
+        if node.status.state is NodeState.READY and KEPT_FILES in node.description.features
+    ]
+    sets, warnings = await _query(client, node_ids)
+    sets = [kept for kept in sets if kept.task_id in started or (kept.task_id in ended and kept.reason == DISCARDED)]
+    for kept in sets[:_SETS_MAX]:
+        warnings.append(
+            f"{escape_line(describe_kept(kept))}. To fetch the files within {RETENTION_DAYS} days: "
+            f"pyswarm volume kept cp {escape_line(kept.id)}"
+        )
+    if others := len(sets[_SETS_MAX:]):
+        warnings.append(f"{others} more sets of files were kept: `pyswarm volume kept ls` lists them")
+    return warnings
+
+
+def _tasks_with(has_mount: Callable[[TaskSpec], bool], listing: TaskList) -> list[Task]:
+    revision_ids = {id for id, revision in listing.revisions.items() if has_mount(revision.task_template)}
+    return [task for task in listing.tasks if task.revision_id in revision_ids]
+
+
+async def _query(client: ControlClient, node_ids: Collection[str]) -> tuple[list[KeptFileSet], list[str]]:
+    """Return the nodes' sets, oldest first, and a warning if some may be missing."""
+    if not node_ids:
+        return [], []
+    try:
+        async with asyncio.timeout(_QUERY_SECONDS):
+            reports, failures = await query_nodes(client.channel, list(node_ids), kept_files=True)
+        cause = next((error.message for error in failures.values()), "")
+    except (SwarmError, TimeoutError) as error:
+        reports, cause = {}, error.message if isinstance(error, SwarmError) else "a node did not answer in time"
+    sets = sorted((kept for report in reports.values() for kept in report.kept_files.sets), key=lambda k: k.kept_at)
+    return sets, [f"failed to check for kept files ({cause}): `pyswarm volume kept ls` lists them"] if cause else []
