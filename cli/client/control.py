@@ -185,6 +185,18 @@ class ControlClient:
         )
         return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
+    async def set_stopped(self, service: Service, *, is_stopped: bool) -> None:
+        """Stop the service's tasks or start them again, without changing its spec."""
+        request = pb.UpdateServiceRequest(id=service.id, is_stopped=is_stopped)
+        with explaining_unknown_fields(f"stopping service {service.spec.name}"):
+            await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS)
+
+    async def record_pulled_images(self, service: Service, images: Sequence[str]) -> None:
+        """Leave newer digests of the service's images for the next `pyswarm up`."""
+        request = pb.UpdateServiceRequest(id=service.id, pulled_images=images)
+        with explaining_unknown_fields("`compose pull`, unlike `up --pull always`,"):
+            await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS)
+
     async def remove_service(self, service_id: str) -> None:
         await self._stub.RemoveService(pb.RemoveServiceRequest(id=service_id), timeout=CALL_TIMEOUT_SECONDS)
 

@@ -133,6 +133,9 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     service = observation.service
     if service is None:
         return _failed(ServiceProgress(goal.name, 0, 0), f"service {goal.name} was removed", "")
+    if service.is_stopped:
+        note = f"Service {goal.name} is stopped"
+        return Verdict(ServiceProgress(goal.name, 0, 0, note=note, outcome=Convergence.CONVERGED), Timers())
     if service.hold is not None and service.hold.why:
         return _evaluate_held(ServiceProgress(goal.name, 0, observation.desired), service.hold, timers, now)
     if service.spec.mode.is_job:

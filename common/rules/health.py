@@ -154,7 +154,9 @@ def _service_health(service: Service, facts: Assessment, desired: int, ports: Po
     missing = max(0, desired - len(facts.steady) - sum(slot.is_filled for slot in slots))
     # An empty slot is no problem if the service has enough others, as while it is scaled down.
     troubled = [slot for slot in slots if slot.reason in _RANKS and (missing or slot.is_filled)]
-    if service.hold is not None:
+    if service.is_stopped:
+        health = ServiceHealth(HealthState.COMPLETED, HealthReason.STOPPED, "it is stopped", since=service.updated_at)
+    elif service.hold is not None:
         state = HealthState.DOWN if service.hold.remedy else HealthState.STARTING
         reason = HealthReason.BLOCKED if service.hold.remedy else HealthReason.HELD
         health = ServiceHealth(state, reason, "it waits for other services", service.hold.why, "", service.created_at)

@@ -14,6 +14,7 @@ from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, PortCheck
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import RestartCondition, TaskState, UpdateState
 
 STABLE_SECONDS: Final = 60.0
@@ -92,6 +93,10 @@ def is_ready(task: Task) -> bool:
     return task.status.state is TaskState.RUNNING and task.is_wanted and not task.status.is_shut
 
 
+def was_stopped_with_service(task: Task) -> bool:
+    return task.stop_reason is not None and task.stop_reason.code == ReasonCode.SERVICE_STOPPED
+
+
 def stable_at(task: Task) -> float:
     """Return when a running task will have run for `STABLE_SECONDS`."""
     return _running_since(task) + STABLE_SECONDS
@@ -128,6 +133,8 @@ def _first_crash_at(restarts: Restarts) -> float:
 def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReason] | None:
     """Return the state of a slot without a live task, or None if it is about to get one."""
     update = service.update_status.state
+    if was_stopped_with_service(last):
+        return None
     if last.spec_version != service.spec_version and update not in _ENDED_UPDATES and not service.spec.mode.is_job:
         return (HealthState.DOWN, HealthReason.UPDATE_PAUSED) if update in PAUSED_UPDATES else None
     if last.state is TaskState.COMPLETE and not _restarts_after_success(service):

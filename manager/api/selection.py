@@ -8,11 +8,12 @@ from typing import TypeVar
 
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.rules.reference_resolution import id_in, may_be_shown_id, resolve, service_in
+from pyswarm.common.rules.service_suggestions import full_name_suggestion
 from pyswarm.common.rules.task_references import task_candidate
 from pyswarm.common.values.base36 import ID_LENGTH
 from pyswarm.manager.core.allocator.network_usage import present_networks
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import InvalidArgument, no_such_object
+from pyswarm.proto.errors import InvalidArgument, NotFound, no_such_object
 from pyswarm.proto.model.objects import Config, Network, Node, Secret, Service, Task
 
 T = TypeVar("T", Service, Node, Secret, Config, Network)
@@ -27,7 +28,12 @@ def one_service(snapshot: Snapshot, reference: str, is_visible: Callable[[Servic
     service = snapshot.service(reference) or snapshot.service_by_name(reference)
     if service is not None and is_visible(service):
         return service
-    return _by_prefix(filter(is_visible, snapshot.services()), "service", reference)
+    visible = list(filter(is_visible, snapshot.services()))
+    try:
+        return _by_prefix(visible, "service", reference)
+    except NotFound as error:
+        error.remedy = full_name_suggestion(visible, reference) or error.remedy
+        raise
 
 
 def find_services(snapshot: Snapshot, names: Sequence[str]) -> list[Service]:

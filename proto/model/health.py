@@ -42,6 +42,7 @@ class HealthReason(StrEnum):
     NOT_READY = "not-ready"
     PORT_NOT_SERVED = "port-not-served"
     SCALED_TO_ZERO = "scaled-to-zero"
+    STOPPED = "stopped"
     NO_MATCHING_NODE = "no-matching-node"
     EXITED = "exited"
     SCHEDULED = "scheduled"
@@ -76,7 +77,12 @@ class ServiceHealth(Struct, frozen=True, omit_defaults=True, gc=False):
     @property
     def is_settled(self) -> bool:
         """Whether time alone cannot change it, but only a change of the service, its tasks or their nodes."""
-        return self.reason in (HealthReason.READY, HealthReason.EXITED, HealthReason.SCALED_TO_ZERO)
+        return self.reason in (
+            HealthReason.READY,
+            HealthReason.EXITED,
+            HealthReason.SCALED_TO_ZERO,
+            HealthReason.STOPPED,
+        )
 
     @property
     def text(self) -> str:

@@ -111,7 +111,9 @@ class AsSent(Struct, frozen=True, omit_defaults=True, gc=False):
 class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """`spec_version` counts changes of the task template or ports; each has a `Revision`.
 
-    `hold` is set while the service waits for its dependencies, which happens only before its first start.
+    `hold` is set while the service waits for its dependencies, before its first start and after a stop.
+    While it `is_stopped`, it runs no tasks, whatever its spec says.
+    `pulled_images` are the digests that `compose pull` has found for its tags, until its images next change.
     `logins` are those of `--with-registry-auth`, newest first; they never cross the API.
     """
 
@@ -131,6 +133,8 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     virtual_addresses: tuple[VirtualAddress, ...] = ()
     as_sent: AsSent | None = None
     logins: tuple[StoredLogin, ...] = ()
+    is_stopped: bool = False
+    pulled_images: tuple[str, ...] = ()
 
     @property
     def stack(self) -> str:

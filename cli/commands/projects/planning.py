@@ -200,9 +200,10 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         planned = await client.plan_deploy(deploy)
     conflicts = await find_conflicts(client, name, translation.mounts, deployed_mounts, builds)
 
+    stopped = {row.spec.name: "it is stopped" for row in deployed.rows if row.service.is_stopped}
     summary = Summary(
         name,
-        tuple(summarize_services(services, planned, deployed.specs, unbuilt=unbuilt, restarted=restarted)),
+        tuple(summarize_services(services, planned, deployed.specs, unbuilt=unbuilt, restarted=stopped | restarted)),
         _build_summaries(translation, builds.keys() | unbuilt, unbuilt),
         others=tuple(change for change in planned.others if change.action not in ("unchanged", "kept")),
     )

@@ -20,6 +20,7 @@ from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.log_following import follow_logs
 from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.common.rules.log_deduplication import chunks_of
+from pyswarm.common.rules.service_suggestions import full_name_suggestion
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.model.spec import container_names
@@ -153,9 +154,10 @@ async def _find(client: ControlClient, name: str) -> tuple[list[str], list[str],
         try:
             tasks = await one_task(client, name)
         except NotFound:
+            suggestion = full_name_suggestion((row.service for row in await client.services()), name)
             raise NotFound(
                 f"no such service or task: {name}",
-                remedy="Run `pyswarm service ls` and `service ps` to list services and tasks.",
+                remedy=suggestion or "Run `pyswarm service ls` and `service ps` to list services and tasks.",
             ) from None
         return [], [tasks.tasks[0].id], tasks
     return [service.id], [], await client.tasks(service_ids=[service.id])

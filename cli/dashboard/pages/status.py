@@ -27,12 +27,14 @@ _TONES: Final[Mapping[str, Tone]] = {
     HealthReason.JOB_RUNNING: "busy",
     HealthReason.SCHEDULED: "idle",
     HealthReason.SCALED_TO_ZERO: "idle",
+    HealthReason.STOPPED: "idle",
 }
 """The tone of a service without a problem, by its reason or else its state."""
 _LABELS: Final[Mapping[str, str]] = {
     HealthReason.HELD: "Waiting",
     HealthReason.UNSTABLE: "Unstable",
     HealthReason.SCALED_TO_ZERO: "No replicas",
+    HealthReason.STOPPED: "Stopped",
     HealthReason.SCHEDULED: "Scheduled",
     HealthReason.JOB_RUNNING: "Running",
     HealthReason.JOB_FAILED: "Failed",

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.service_suggestions import full_name_suggestion
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.view import view_of
 from pyswarm.manager.api.explain.explanation import (
@@ -66,6 +67,7 @@ def _explain(
     except NotFound:
         is_stack = any(service.stack == name for service in view.services())
         remedy = "`pyswarm service ps SERVICE`, `service ls` and `node ls` list them."
+        remedy = full_name_suggestion(view.services(), name) or remedy
         raise NotFound(
             f"no task, service or node is called {name}",
             remedy=f"It is a stack: `pyswarm stack ps {name}` lists its tasks." if is_stack else remedy,

@@ -215,7 +215,7 @@ def service_update_decision(
 ) -> Decide:
     """Return the decision function for a unary or streamed service update. Raises InvalidArgument."""
     spec = as_requested(from_message(request.spec, ServiceSpec))
-    if not (request.rollback or request.hold):
+    if not (request.rollback or request.hold or request.pulled_images or request.HasField("is_stopped")):
         try:
             validate_service_spec(spec)
         except InvalidArgument as error:
@@ -226,7 +226,11 @@ def service_update_decision(
 
     def decide(snapshot: Snapshot) -> Plan:
         service = one_service(snapshot, request.id, rights.can_see)
-        if request.hold:
+        if request.HasField("is_stopped"):
+            plan = services.stop_or_start_service(snapshot, service.id, is_stopped=request.is_stopped)
+        elif request.pulled_images:
+            plan = services.record_pulled_images(snapshot, service.id, request.pulled_images)
+        elif request.hold:
             resume = request.hold == pb.UPDATE_RESUME
             plan = services.pause_or_resume_update(
                 snapshot, service.id, request.version, resume=resume, now=clock.now()

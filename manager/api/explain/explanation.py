@@ -144,6 +144,9 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
     assessment = Assessor(snapshot, now=now).assess(service, desired=counts.desired)
     health, status = assessment.health, service.update_status
     facts = [f"{health.state}{f' since {iso_time(health.since)}' if health.since else ''}: {health.message}"]
+    if service.is_stopped:
+        start = f"`pyswarm compose -p {service.stack} start` starts the stopped services of its stack."
+        return Explanation("service", service.id, service.spec.name, "stopped", tuple(facts), remedies=(start,))
     if status.state is not UpdateState.UNSET:
         facts.append(": ".join(filter(None, update_step_text(status))))
     if service.spec.mode.is_job:

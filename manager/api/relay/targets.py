@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.service_suggestions import full_name_suggestion
 from pyswarm.manager.api.selection import one_service, resolve_task
 from pyswarm.manager.core.tasks.names import task_name
 from pyswarm.manager.store.snapshot import Snapshot
@@ -63,6 +64,7 @@ def _find(snapshot: Snapshot, target: str) -> Service | Task:
         return one_service(snapshot, target)
     except NotFound as error:
         remedy = "`pyswarm service ls` lists the services, and `pyswarm service ps SERVICE` their tasks."
+        remedy = full_name_suggestion(snapshot.services(), target) or remedy
         raise NotFound(f"no such service or task: {target}", remedy=remedy) from error
 
 

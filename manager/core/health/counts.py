@@ -24,6 +24,8 @@ def service_counts(snapshot: Snapshot, service: Service) -> ReplicaCounts:
     # A task on a lost node stays RUNNING in the store, because no agent can correct it.
     running = snapshot.running_of_service(service.id)
     mode = service.spec.mode
+    if service.is_stopped:
+        return ReplicaCounts(running, 0)
     if mode.replicated is not None:
         return ReplicaCounts(running, desired_replicas(snapshot, service))
     if mode.global_mode is not None:

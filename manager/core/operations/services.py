@@ -9,15 +9,18 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import SPEC_TEMPLATES, template_features
+from pyswarm.common.rules.platforms import has_same_images
 from pyswarm.common.rules.windows import check_windows_settings
 from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.common.specs.backup_labels import labelled_mounts, policy_of
 from pyswarm.common.specs.image_mounts import service_without_seeds
 from pyswarm.common.specs.volume_options import CLUSTER
+from pyswarm.common.values.image_reference import parse_reference, without_digest
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.secrets import with_preconditions
+from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
@@ -53,7 +56,7 @@ from pyswarm.proto.model.objects import (
     Service,
     UpdateStatus,
 )
-from pyswarm.proto.model.spec import ServiceSpec, mounts_of, payload_ids_of
+from pyswarm.proto.model.spec import ServiceSpec, images_of, mounts_of, payload_ids_of
 from pyswarm.proto.model.states import UpdateState
 
 
@@ -113,6 +116,7 @@ def update_service(
 
     Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged service keeps its
     previous spec. The same applies to an update that only replaces the registry login (`has_login`).
+    Any update starts a stopped service.
     """
     service = _require_service(snapshot, service_id, version)
     if rollback:
@@ -132,10 +136,11 @@ def update_service(
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
         spec = with_proxy_network_kept(service, spec)
     check_immutable_fields(service, spec)
-    if (as_sent is not None or has_login) and spec == service.spec and not rollback:
+    if (as_sent is not None or has_login) and spec == service.spec and not (rollback or service.is_stopped):
         return Plan((), why=f"service {spec.name} is unchanged")
     pending, network = prepare_proxy_network(snapshot, (spec,))
-    changed = changed_service(pending, service, spec, rollback=rollback, as_sent=_storable(snapshot, as_sent))
+    as_sent = _storable(snapshot, as_sent)
+    changed = changed_service(pending, started(service), spec, rollback=rollback, as_sent=as_sent)
     return Plan(_completed(snapshot, (*changed, *restored, *network), hooks), why=f"service {spec.name} was updated")
 
 
@@ -207,6 +212,25 @@ def uses_shared_resources(spec: ServiceSpec) -> bool:
     return bool(endpoint.ports or endpoint.routes or template.networks or payload_ids_of(template))
 
 
+def stop_or_start_service(snapshot: Snapshot, service_id: str, *, is_stopped: bool) -> Plan:
+    """Neither the spec nor the previous spec changes."""
+    service = _require_service(snapshot, service_id)
+    check_unmanaged(service)
+    changed = replace(service, is_stopped=True) if is_stopped else started(service)
+    why = f"service {service.spec.name} was {'stopped' if is_stopped else 'started'}"
+    return Plan((Update(changed),) if changed != service else (), why=why)
+
+
+def record_pulled_images(snapshot: Snapshot, service_id: str, images: Sequence[str]) -> Plan:
+    """Only other digests of the service's own tags are recorded, one for each."""
+    service = _require_service(snapshot, service_id)
+    by_tag = {without_digest(image): image for image in (*service.pulled_images, *images)}
+    pairs = ((old, by_tag.get(without_digest(old), old)) for old in images_of(service.spec.task_template))
+    pulled = {new for old, new in pairs if new != old and parse_reference(new).digest}
+    changed = replace(service, pulled_images=tuple(sorted(pulled)))
+    return Plan((Update(changed),) if changed != service else (), why=f"images of {service.spec.name} were pulled")
+
+
 def pause_or_resume_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
     """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
 
@@ -272,6 +296,7 @@ def changed_service(
         spec=spec,
         as_sent=as_sent,
         previous_spec=previous_spec,
+        pulled_images=service.pulled_images if has_same_images(spec, service.spec) else (),
         ports=ports,
         virtual_addresses=allocate_virtual_ips(snapshot, spec, service),
         spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,

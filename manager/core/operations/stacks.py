@@ -40,6 +40,7 @@ from pyswarm.manager.core.operations.stack_payloads import (
     prune_replaced,
     restore_payloads,
 )
+from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
@@ -132,6 +133,7 @@ def apply_stack(
         networks,
         to_remove=to_remove,
         recreated=options.recreated_services,
+        starts=True,
         new_id=new_id,
         hooks=hooks,
     )
@@ -255,10 +257,14 @@ def _plan_deploy(
     *,
     to_remove: Collection[Service],
     recreated: Collection[str] = (),
+    starts: bool = False,
     new_id: NewId,
     hooks: Sequence[Hooks],
 ) -> tuple[list[Change], list[StackChange], Snapshot]:
-    """Return the changes, the outcome to show to the user, and the resulting snapshot."""
+    """Return the changes, the outcome to show to the user, and the resulting snapshot.
+
+    A deploy `starts` the stopped services among `specs`. A rollback leaves them stopped.
+    """
     changes: list[Change] = []
     outcome: list[StackChange] = []
     # Each spec is checked against the result of those before it, so that two of them cannot share a port.
@@ -281,7 +287,7 @@ def _plan_deploy(
     keeps_proxy = has_routes_after(view, specs)
     for requested in _port_releasers_first(snapshot, specs):
         step, stack_change = _service_step(
-            view, name, requested, new_id, keeps_proxy=keeps_proxy, recreates=requested.name in recreated
+            view, name, requested, new_id, keeps_proxy=keeps_proxy, recreates=requested.name in recreated, starts=starts
         )
         changes += step
         outcome.append(stack_change)
@@ -320,7 +326,14 @@ def _names_of(networks: Sequence[NetworkSpec]) -> set[str]:
 
 
 def _service_step(
-    view: Snapshot, name: str, requested: ServiceSpec, new_id: NewId, *, keeps_proxy: bool, recreates: bool
+    view: Snapshot,
+    name: str,
+    requested: ServiceSpec,
+    new_id: NewId,
+    *,
+    keeps_proxy: bool,
+    recreates: bool,
+    starts: bool,
 ) -> tuple[tuple[Change, ...], StackChange]:
     if requested.labels.get(STACK_LABEL) != name:
         raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}, {STACK_LABEL}")
@@ -338,6 +351,10 @@ def _service_step(
     spec = _with_force_update(spec, existing.spec.task_template.force_update + recreates)
     if keeps_proxy:
         spec = with_proxy_network_kept(existing, spec)
+    if starts and existing.is_stopped:
+        existing = started(existing)
+        if existing.spec == spec:
+            return (Update(existing),), StackChange(existing.id, spec.name, "updated")
     if existing.spec == spec:
         return (), StackChange(existing.id, spec.name, "unchanged")
     check_immutable_fields(existing, spec)

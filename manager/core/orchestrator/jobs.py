@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.slot_health import was_stopped_with_service
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.units import format_duration
 from pyswarm.manager.core.health.counts import completed_slots
@@ -194,7 +195,7 @@ def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskReque
         return _TaskRequest(now, "a task to complete")
     policy = effective_restart_policy(service)
     newest = slot.newest
-    if was_withdrawn(newest) or was_stopped_for_volume(newest):
+    if was_withdrawn(newest) or was_stopped_for_volume(newest) or was_stopped_with_service(newest):
         return _TaskRequest(now, newest.stop_why)
     if newest.state.is_failure:
         decision = restart_after_exit(slot, newest, policy, now=now)

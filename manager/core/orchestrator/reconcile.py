@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.host_folders import has_created_folder
 from pyswarm.common.rules.mount_claims import has_writable_mount
+from pyswarm.common.rules.slot_health import was_stopped_with_service
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.hooks import Hooks
@@ -39,6 +40,7 @@ from pyswarm.manager.core.orchestrator.restart import (
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling, slot_being_removed
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, SlotTable, next_attempt, slot_key
 from pyswarm.manager.core.orchestrator.start_order import apply_start_order
+from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.updates.connection_draining import (
     may_drain_connections,
@@ -97,7 +99,10 @@ def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId
 
     Only an automatic rollback calls `hooks`, so a caller that does not write the plan may leave them out.
     """
-    plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now, new_id, hooks), now=now)
+    if service.is_stopped:
+        plan = reconcile_stopped(snapshot, service)
+    else:
+        plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now, new_id, hooks), now=now)
     location_changes = (*record_volume_locations(snapshot, service), *record_folder_locations(snapshot, service))
     return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan
 
@@ -111,6 +116,11 @@ def _plan_tasks(snapshot: Snapshot, service: Service, now: float, new_id: NewId,
     plan = decision.plan()
     decision.table.free()
     return plan
+
+
+def _was_stopped(slot: Slot) -> bool:
+    """Whether the last thing that happened in a slot was the stop of its service. A failed update has newer tasks."""
+    return was_stopped_with_service(max(reversed(slot.tasks), key=lambda task: task.version))
 
 
 class _Pass:
@@ -277,6 +287,8 @@ class _Pass:
                 self._set_desired_state(task, TaskState.SHUTDOWN, "it has ended")
             if decision is not None:
                 self._replace(slot, decision)
+            elif not (slot.live or dead or isinstance(slot.key, str)) and _was_stopped(slot):
+                self._replace(slot, RestartDecision(self.now, "its service was started again"))
 
     def _restart_decision(self, slot: Slot, dead: Task) -> RestartDecision:
         if dead.spec_version != self.service.spec_version:

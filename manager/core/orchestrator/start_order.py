@@ -4,7 +4,7 @@ Such a service is created with a `hold`. While that lasts, its tasks are created
 so the scheduler does not see them. Once all dependencies are ready they become PENDING and the hold is removed
 permanently: a service that has started is unaffected when another is restarted, scaled to 0 or updated, and after a
 power failure all services come back at once. The hold is stored, so that the order outlives the deploying client and
-the leader.
+the leader. A service that was stopped is held again when it is started (stopping.py).
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -35,7 +35,7 @@ def apply_start_order(snapshot: Snapshot, service: Service, plan: Plan, *, now: 
         return plan
     tasks = snapshot.tasks_of_service(service.id)
     # A partly released service is released entirely, whatever has happened to its dependencies meanwhile.
-    has_begun = any(task.state not in (TaskState.NEW, TaskState.ORPHANED) for task in tasks)
+    has_begun = any(task.is_live and task.state is not TaskState.NEW for task in tasks)
     hold = None if has_begun else hold_of(snapshot, service)
     held = TaskStatus(TaskState.NEW, now, "waiting for other services", hold.why if hold is not None else "")
     status = held if hold is not None else TaskStatus(TaskState.PENDING, now, "waiting for a node")
@@ -83,6 +83,8 @@ def _check_dependency(snapshot: Snapshot, dependency: Dependency) -> _UnmetDepen
     other = snapshot.service_by_name(name)
     if other is None:
         return _UnmetDependency(f"there is no service {name}", f"Deploy {name}, or take it out of depends_on.")
+    if other.is_stopped:
+        return None  # the user has chosen to run without it, as with `up --no-deps`
     if other.spec.mode.is_job:
         return _check_job_dependency(snapshot, other, dependency.condition)
     count = service_counts(snapshot, other).desired

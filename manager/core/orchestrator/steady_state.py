@@ -84,5 +84,6 @@ def _needs_full_reconcile(service: Service) -> bool:
         or follows_volumes(spec.task_template)
         or bool(preferred_host_paths(spec) or protected_folders(spec))
         or service.hold is not None
+        or service.is_stopped
         or service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
     )

@@ -5,6 +5,7 @@ The scheduler and the orchestrators share these rules, so that they never disagr
 
 from collections.abc import Sequence
 
+from pyswarm.common.rules.slot_health import was_stopped_with_service
 from pyswarm.common.rules.state_reasons import stop_reason
 from pyswarm.manager.core.tasks.network_support import NetworkRequirement, network_requirement
 from pyswarm.proto.model.conditions import DNS_UNAVAILABLE, NETWORK_UNAVAILABLE, NodeCondition, Severity
@@ -57,7 +58,8 @@ def was_stopped_for_volume(task: Task) -> bool:
 
 def counts_as_attempt(task: Task) -> bool:
     """Return whether the task counts against its restart policy's `max_attempts`."""
-    return not is_node_fault(task) and not was_withdrawn(task) and not was_stopped_for_volume(task)
+    was_stopped = was_stopped_for_volume(task) or was_stopped_with_service(task)
+    return not (was_stopped or is_node_fault(task) or was_withdrawn(task))
 
 
 def cannot_have_started(task: Task, node: Node | None) -> bool:
