@@ -4,7 +4,7 @@ Docker validates a file against a schema first: a replica count must be a number
 written here. A string such as `"22:22"` stays a string.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import yaml
 
@@ -70,15 +70,25 @@ _REJECTED_BY_DOCKER = frozenset(
 )
 """Keys that have no effect here and that Docker rejects. With a `version`, Docker rejects all newer keys."""
 
+_EntriesOf = Callable[[Table, str], Iterator[tuple[str, Node, str]]]
 
-def serialize_tree(tree: Node, *, has_variables: bool) -> str:
-    """Return the tree as YAML without aliases. Unless `has_variables`, dollar signs are literal and so are doubled."""
+
+def serialize_tree(tree: Node, *, has_variables: bool, is_for_compose: bool = False) -> str:
+    """Return the tree as YAML without aliases. Unless `has_variables`, dollar signs are literal and so are doubled.
+
+    With `is_for_compose`, what `docker stack deploy` rejects stays as it is.
+    """
     dollar = "$" if has_variables else "$$"
-    text: str = yaml.serialize(_node(tree, dollar, ""), Dumper=yaml.SafeDumper, width=120, allow_unicode=True)
+    text: str = yaml.serialize(
+        _node(tree, dollar, _entries_for_compose if is_for_compose else _entries, ""),
+        Dumper=yaml.SafeDumper,
+        width=120,
+        allow_unicode=True,
+    )
     return text
 
 
-def _node(tree: Node, dollar: str, path: str, key: str = "") -> yaml.Node:
+def _node(tree: Node, dollar: str, entries_of: _EntriesOf, path: str, key: str = "") -> yaml.Node:
     """`path` leads to the node, with a star for each name that the author chose and each index in a list."""
     path = _PATH_ALIASES.get(path, path)
     if isinstance(tree, Scalar):
@@ -87,21 +97,31 @@ def _node(tree: Node, dollar: str, path: str, key: str = "") -> yaml.Node:
             scalar.style = '"'  # in a block, lines that begin with # would be read as comments
         return scalar
     if isinstance(tree, Sequence):
-        items = [_node(item, dollar, f"{path}.*") for item in tree.items]
+        items = [_node(item, dollar, entries_of, f"{path}.*") for item in tree.items]
         return yaml.SequenceNode(_LIST, items, flow_style=False)
     entries = [
-        (_scalar(name, is_plain=False), _node(value, dollar, subpath, name))
-        for name, value, subpath in _entries(tree, path)
+        (_scalar(name, is_plain=False), _node(value, dollar, entries_of, subpath, name))
+        for name, value, subpath in entries_of(tree, path)
     ]
     return yaml.MappingNode(_MAP, entries, flow_style=False)
+
+
+def _entries_for_compose(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
+    """Yield (key, value, path)."""
+    has_names = path in _USER_NAMED_MAPPINGS
+    for key, value in table.entries.items():
+        yield (
+            key,
+            value,
+            "x" if not path and key.startswith("x-") else f"{path}.{'*' if has_names else key}".lstrip("."),
+        )
 
 
 def _entries(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
     """Yield (key, value, path), omitting empty non-string values where Docker requires a string."""
     has_names = path in _USER_NAMED_MAPPINGS
     is_checked = path.startswith("services.") and path.rpartition(".")[2] not in _UNTYPED
-    for key, value in table.entries.items():
-        subpath = "x" if not path and key.startswith("x-") else f"{path}.{'*' if has_names else key}".lstrip(".")
+    for key, value, subpath in _entries_for_compose(table, path):
         is_omitted = is_checked and not has_names and isinstance(value, Scalar) and value.is_null
         if subpath == f"{_SERVICE}.depends_on" and has_conditions(value):
             yield CONDITIONS_KEY, value, "x"

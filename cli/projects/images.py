@@ -1,9 +1,9 @@
 """Find the cluster images of a project's builds, build those that are missing, and pin them in service specs."""
 
+import dataclasses
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
@@ -37,7 +37,7 @@ from pyswarm.proto.v1 import layers_pb2, types_pb2
 _SALT_LABEL = "com.pyswarm.image.salt"
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class ImageStatus:
     """`reference` is the pinned cluster image that was built from the same inputs, or "" if it must be built.
 
@@ -154,10 +154,12 @@ async def build_images(
     pull: bool = False,
     no_cache: bool = False,
     progress: str = "auto",
+    amend: Callable[[ImageBuild], ImageBuild] = lambda build: build,
 ) -> dict[str, str]:
     """Build the missing images on a node, and return the pinned references of all. No service is changed.
 
     With `pull`, a base image that cannot be pulled fails the build. `progress` is auto, plain, tty or quiet.
+    `amend` changes a build but not the digest of its inputs, so that `up` takes the image for that of the files.
     Raises SwarmError.
     """
     builder, references = RemoteBuilder(settings, client), dict[str, str]()
@@ -169,14 +171,15 @@ async def build_images(
         with _errors_located(status.build):
             # The files are read again, because they may have changed while the user looked at the plan.
             inputs = read_inputs(status.recipe, addresses)
-            request = build_request(status.recipe, addresses, inputs)
+            build = amend(status.build)
+            request = build_request(dataclasses.replace(status.recipe, build=build), addresses, inputs)
             request.pull, request.no_cache = pull or status.build.pull, no_cache or status.build.no_cache
             request.pull_if_possible = status.is_forced
             try:
-                references[name] = await _build(builder, status.build, request, inputs, progress)
+                references[name] = await _build(builder, build, request, inputs, progress)
             except UnexpectedRead:
                 inputs = read_inputs(status.recipe, addresses, whole_context=True)
-                references[name] = await _build(builder, status.build, request, inputs, progress)
+                references[name] = await _build(builder, build, request, inputs, progress)
     return references
 
 

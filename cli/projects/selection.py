@@ -1,10 +1,13 @@
-"""Decide which services one `up` deploys (pure). steps.py decides in which order."""
+"""Decide which services a command on a project applies to (pure). steps.py decides in which order `up` deploys."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
+from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.reader import did_you_mean
+from pyswarm.cli.compose.trees import services_of
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import NotFound
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -29,6 +32,28 @@ def named_services(
 def with_dependencies(specs: Sequence[ServiceSpec], names: Collection[str]) -> frozenset[str]:
     dependencies = {spec.name: [dependency.service for dependency in spec.depends_on] for spec in specs}
     return reachable(names, lambda name: dependencies.get(name, ()))
+
+
+def in_dependency_order(services: Sequence[Service], names: Collection[str]) -> list[list[Service]]:
+    """Return the named services in groups, each of which depends only on earlier ones."""
+    specs, remaining = [service.spec for service in services], [s for s in services if s.spec.name in names]
+    groups = []
+    while remaining:
+        pending = {service.spec.name for service in remaining}
+        ready = [s for s in remaining if with_dependencies(specs, [s.spec.name]) & pending == {s.spec.name}]
+        groups.append(ready or remaining)  # separate deploys can leave a cycle
+        remaining = [service for service in remaining if service not in groups[-1]]
+    return groups
+
+
+def with_restarted_dependents(project: Project, keys: Sequence[str]) -> list[str]:
+    """Add the services that depend on these with `restart: true`. Raises InvalidStackFile."""
+    dependencies = {key: service.options_by_name("depends_on") for key, service in services_of(project.tree).items()}
+
+    def dependents(key: str) -> Iterable[str]:
+        return (other for other, options in dependencies.items() if key in options and options[key].flag("restart"))
+
+    return sorted(reachable(keys, dependents))
 
 
 def build_name_of(image: str) -> str:

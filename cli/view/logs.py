@@ -41,9 +41,13 @@ def origin_of(task_id: str, tasks: TaskList, style: LogStyle, container: str = "
 def log_lines(chunk: LogLines, details: str, origin: str, style: LogStyle) -> bytes:
     """Return `[time ]origin[details ]data` and a newline for each line. The data is not escaped."""
     timestamp = f"{rfc3339_micros(chunk.timestamp)} " if style.timestamps else ""
-    prefix = escape_line(f"{timestamp}{origin}{f'{details} ' if style.details else ''}").encode()
+    return prefixed_lines(chunk.data, escape_line(f"{timestamp}{origin}{f'{details} ' if style.details else ''}"))
+
+
+def prefixed_lines(data: bytes, text: str) -> bytes:
+    prefix = text.encode()
     # No per-line Python code: there may be millions of lines.
-    return prefix + (chunk.data.replace(b"\n", b"\n" + prefix) if prefix else chunk.data) + b"\n"
+    return prefix + (data.replace(b"\n", b"\n" + prefix) if prefix else data) + b"\n"
 
 
 def write_chunks(chunks: Iterable[tuple[str, bytes]]) -> None:

@@ -4,12 +4,25 @@ import click
 
 from pyswarm.cli.command_classes import Command, CommandGroup
 from pyswarm.cli.commands.projects.options import GROUP_OPTIONS_KEY, project_options
+from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.projects.loading import ProjectOptions
 
 _LAZY = {
     "up": Lazy(".projects.up:up", "Build and deploy the Compose project in this folder, and wait until it serves."),
     "down": Lazy(".projects.down:down", "Remove the services and networks of a Compose project."),
+    "ps": Lazy(".compose.ps:ps", "List the project's containers."),
+    "ls": Lazy(".compose.ps:list_projects", "List the running projects."),
+    "logs": Lazy(".compose.logs:logs", "Show the output of the project's containers."),
+    "exec": Lazy(".compose.exec:execute", "Execute a command in a running container of a service."),
+    "cp": Lazy(".compose.exec:copy", "Copy files/folders between a service and the local filesystem."),
+    "restart": Lazy(".compose.lifecycle:restart", "Restart services as they are deployed."),
+    "stop": Lazy(".compose.lifecycle:stop", "Stop services, and keep them and their data."),
+    "start": Lazy(".compose.lifecycle:start", "Start stopped services, with the replicas that they had."),
+    "pull": Lazy(".compose.images:pull", "Look up the services' image tags again, for the next `up`."),
+    "build": Lazy(".compose.images:build", "Build the services' images, for the next `up`."),
+    "config": Lazy(".compose.config:config", "Check the Compose files, and print them merged and interpolated."),
+    "watch": Lazy(".compose.watch:watch", "Run `up`, and again whenever the project's files change."),
 }
 
 
@@ -19,6 +32,25 @@ class _ComposeGroup(CommandGroup, Command):
 
 @click.group(cls=_ComposeGroup, lazy=_LAZY, help="Manage a Compose project, with the commands of Docker Compose.")
 @project_options
+@click.option("--ansi", type=click.Choice(["auto", "never", "always"]), help="`never` turns colors and animations off")
+@click.option("--progress", type=click.Choice(["auto", "tty", "plain", "quiet"]), help="Type of progress output")
+@click.option("--dry-run", is_flag=True, help="Show what `up` or `down` would do, and change nothing")
+@click.option("--parallel", type=int, hidden=True, expose_value=False)
+@click.option("--compatibility", "--all-resources", is_flag=True, hidden=True, expose_value=False)
+@unsupported_option("--workdir", remedy="Use --project-directory.")
 @click.pass_context
-def compose(ctx: click.Context, /, project_options: ProjectOptions) -> None:
+def compose(
+    ctx: click.Context, project_options: ProjectOptions, ansi: str | None, progress: str | None, dry_run: bool
+) -> None:
+    if dry_run and ctx.invoked_subcommand not in ("up", "down"):
+        raise click.BadOptionUsage("--dry-run", "--dry-run applies only to `up` and `down`", ctx)
     ctx.meta[GROUP_OPTIONS_KEY] = project_options
+    # These become the defaults of the verb's own options, where it has them.
+    defaults = {
+        "dry_run": dry_run,
+        "no_color": ansi == "never",
+        "progress": progress or ("plain" if ansi == "never" else "auto"),
+    }
+    ctx.default_map = dict.fromkeys(_LAZY, defaults)
+    for verb in ("up", "pull", "watch"):
+        ctx.default_map[verb] = defaults | {"quiet": progress == "quiet"}

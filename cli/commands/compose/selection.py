@@ -1,23 +1,32 @@
 """Find the project that a verb of `pyswarm compose` means, and the deployed services that its short names stand for."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
+import click
 from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.names import NAME_VARIABLE
+from pyswarm.cli.compose.project.profiles import referenced_services
 from pyswarm.cli.compose.project.shared_namespaces import container_name_of, running_services
 from pyswarm.cli.compose.reader import did_you_mean
+from pyswarm.cli.compose.trees import services_of
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.members import Member, members_of
+from pyswarm.cli.projects.selection import reachable
 from pyswarm.cli.projects.takeover import check_own
-from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile, NotFound
 from pyswarm.proto.model.spec import container_names
+
+services_argument = click.argument("services", metavar="[SERVICE...]", nargs=-1)
+index_option = click.option(
+    "--index", type=click.IntRange(min=0), default=0, metavar="N", help="Number of the replica, if there are several"
+)
 
 
 class Selection(Struct, frozen=True):
@@ -41,7 +50,7 @@ def select(options: ProjectOptions, keys: Sequence[str] = ()) -> Selection:
     except (InvalidArgument, InvalidStackFile) as error:
         if not options.files and (name := os.environ.get(NAME_VARIABLE)):
             return Selection(name, None, keys, is_named=True)
-        remedy = f"{error.remedy}\n`pyswarm compose -p NAME` reads no files."
+        remedy = f"{error.remedy}\n`pyswarm compose -p NAME` reads no files; `pyswarm compose ls` lists the names."
         raise type(error)(error.message, remedy=remedy.lstrip()) from error
     return Selection(project.name, project, keys, is_named=bool(options.name))
 
@@ -51,8 +60,17 @@ async def find_members(client: ControlClient, selection: Selection) -> list[Memb
     return selected_members(selection, await client.services(stack=selection.stack))
 
 
-def selected_members(selection: Selection, rows: Sequence[ServiceRow]) -> list[Member]:
-    """Without keys, a Compose file selects the services of its active profiles.
+async def find_tasks(
+    client: ControlClient, selection: Selection, *, with_orphans: bool = False
+) -> tuple[list[Member], TaskList]:
+    """Like `find_members`, with their tasks."""
+    members = selected_members(selection, await client.services(stack=selection.stack), with_orphans=with_orphans)
+    ids = list({member.row.service.id for member in members})
+    return members, await client.tasks(service_ids=ids) if ids else TaskList((), {}, {}, {})
+
+
+def selected_members(selection: Selection, rows: Sequence[ServiceRow], *, with_orphans: bool = False) -> list[Member]:
+    """Without keys, a Compose file selects the services of its active profiles, and `with_orphans` all others too.
 
     Raises NotFound for a key that is neither defined nor deployed, and FailedPrecondition for another project's stack.
     """
@@ -61,15 +79,36 @@ def selected_members(selection: Selection, rows: Sequence[ServiceRow]) -> list[M
         check_own(project, [row.spec for row in rows])
     members = {member.key: member for member in members_of(stack, rows)}
     owners = running_services(project) if project else {}
-    selected = []
-    for key in dict.fromkeys(selection.keys or sorted(owners or members)):
-        if member := members.get(key) or _by_name(stack, rows, key, owners.get(key, key)):
-            selected.append(member)
-        elif key not in owners:
-            known = {*members, *owners, *(project.inactive_services if project else ())}
-            remedy = did_you_mean(key, known) if known else f"Project {stack} has none."
-            raise NotFound(f"no such service: {key}", remedy=remedy)
-    return selected
+    for key in (*owners, *selection.keys):
+        if key not in members and (member := _by_name(stack, rows, key, owners.get(key, key))):
+            # It may already be listed under the name of its service.
+            members = {k: m for k, m in members.items() if (m.row, m.container) != (member.row, member.container)}
+            members[key] = member
+    _check_keys(stack, selection.keys, {*members, *owners}, project)
+    keys = selection.keys or (members if with_orphans or project is None else owners)
+    return [members[key] for key in sorted(members.keys() & keys)]
+
+
+def load_services(
+    options: ProjectOptions, keys: Sequence[str], *, with_dependencies: bool
+) -> tuple[Project, list[str]]:
+    """For the verbs that read only the files: return the project and the keys of the selected services.
+
+    Raises NotFound, and like `load_project`.
+    """
+    project = load_project(replace(options, services=tuple(keys)))
+    services = services_of(project.tree)
+    _check_keys(project.name, keys, services, project)
+    selected = reachable(keys, lambda key: referenced_services(services[key]) if with_dependencies else ())
+    return project, [key for key in services if key in selected or not keys]
+
+
+def _check_keys(stack: str, keys: Sequence[str], known: Collection[str], project: Project | None) -> None:
+    for key in (key for key in keys if key not in known):
+        names = {*known, *(project.inactive_services if project else ())}
+        remedy = did_you_mean(key, names) if names else f"Project {stack} has none: see `pyswarm compose ls -a`."
+        short = key.removeprefix(f"{stack}_")
+        raise NotFound(f"no such service: {key}", remedy=f"Did you mean {short}?" if short in names else remedy)
 
 
 def _by_name(stack: str, rows: Sequence[ServiceRow], key: str, owner: str) -> Member | None:

@@ -23,10 +23,8 @@ from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-exec_options = all_of(
+process_options = all_of(
     click.option("-d", "--detach", is_flag=True, help="Detached mode: run the command in the background"),
-    click.option("-i", "--interactive", is_flag=True, help="Keep STDIN open"),
-    click.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY"),
     click.option(
         "-e",
         "--env",
@@ -42,6 +40,11 @@ exec_options = all_of(
     click.option("-u", "--user", default="", metavar="USER[:GROUP]", help="Username or UID, and optionally a group"),
     click.option("-w", "--workdir", default="", metavar="DIR", help="Working directory inside the container"),
     detach_keys_option,
+)
+exec_options = all_of(
+    click.option("-i", "--interactive", is_flag=True, help="Keep STDIN open"),
+    click.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY"),
+    process_options,
 )
 """Shared with `service exec`. `exec_config` takes all of their values but `detach_keys`."""
 

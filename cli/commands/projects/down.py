@@ -160,7 +160,6 @@ def _echo_plan(removal: _Removal, removed: Sequence[ServiceRow], volumes: Sequen
 async def _remove_services(client: ControlClient, stack: str, rows: Sequence[ServiceRow], *, is_all: bool) -> None:
     """Wait until the tasks on live nodes have stopped. Networks and secrets go with the stack's last service."""
     listing = await client.tasks(service_ids=[row.service.id for row in rows]) if rows else TaskList((), {}, {}, {})
-    lost = {node.id for node in listing.nodes.values() if node.status.state is NodeState.DOWN}
     if is_all:
         try:
             echo_changes(await client.remove_stack(stack))
@@ -171,6 +170,12 @@ async def _remove_services(client: ControlClient, stack: str, rows: Sequence[Ser
         for row in rows:
             await client.remove_service(row.service.id)
             click.echo(f"Removing service {row.spec.name}")
+    await wait_for_stop(client, listing)
+
+
+async def wait_for_stop(client: ControlClient, listing: TaskList) -> None:
+    """Wait until these tasks have stopped, except on nodes that are down."""
+    lost = {node.id for node in listing.nodes.values() if node.status.state is NodeState.DOWN}
     unreachable = {task.node_id for task in listing.tasks if task.node_id in lost and not task.state.is_terminal}
     echo_warnings(
         f"node {listing.hostname(node_id)} is down: any tasks that still run there are stopped when it returns"

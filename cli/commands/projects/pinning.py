@@ -10,6 +10,7 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.pull_policy import PullPolicy, pull_policies
 from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.projects.image_volumes import add_image_volumes, container_origins, replica_volumes, with_image_volumes
+from pyswarm.cli.projects.images import with_images
 from pyswarm.cli.projects.missing_images import check_images_exist
 from pyswarm.cli.projects.renewed_volumes import Generations
 from pyswarm.cli.projects.selection import build_name_of
@@ -70,7 +71,8 @@ class ProjectImages:
         groups: dict[str, list[ServiceSpec]] = {}
         for spec in specs:
             is_unbuilt = is_missing(container_images_of(spec.task_template))
-            groups.setdefault(NEVER if is_unbuilt else self._when(spec), []).append(spec)
+            when = self._when(spec)
+            groups.setdefault(NEVER if is_unbuilt else when, []).append(spec if when == ALWAYS else self._pulled(spec))
         # A credential helper can be slow or ask for a password, so an unchanged project does not run it.
         logins = await self.logins(specs) if ALWAYS in groups or self._has_new_images(specs) else {}
         pinned: dict[str, ServiceSpec] = {}
@@ -129,6 +131,12 @@ class ProjectImages:
             return ALWAYS if self._pull == "always" else CHANGED
         return ALWAYS if PullPolicy.ALWAYS in self._policies(spec) else CHANGED
 
+    def _pulled(self, spec: ServiceSpec) -> ServiceSpec:
+        """Return the spec with the digests that `compose pull` has found for its tags."""
+        pulled = [image for row in self._rows if row.spec.name == spec.name for image in row.service.pulled_images]
+        tags = container_images_of(spec.task_template)
+        return with_images([spec], {tag: image for tag in tags for image in pulled if is_pinned_from(image, tag)})[0]
+
     def _never_pulls(self, spec: ServiceSpec) -> bool:
         return self._pull == "never" if self._pull else PullPolicy.NEVER in self._policies(spec)
 
@@ -147,7 +155,7 @@ class ProjectImages:
         deployed = {row.spec.name: images_of(row.spec.task_template) for row in self._rows}
         return any(
             not any(old == image or is_pinned_from(old, image) for old in deployed.get(spec.name, ()))
-            for spec in specs
+            for spec in map(self._pulled, specs)
             for image in self._pulled_images([spec])
         )
 

@@ -49,6 +49,7 @@ from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.image_mounts import merges_of
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec, configs_of, images_of, mounts_of, route_secret_names, secrets_of
 from pyswarm.proto.model.states import TaskState
 
@@ -88,6 +89,10 @@ class DeployedStack(Struct, frozen=True):
     rows: Sequence[ServiceRow]
     tasks: TaskList
     states: Mapping[str, ServiceState]
+
+    @property
+    def services(self) -> list[Service]:
+        return [row.service for row in self.rows]
 
     @property
     def specs(self) -> dict[str, ServiceSpec]:

@@ -1,6 +1,7 @@
 """`pyswarm service logs`: fetch or follow the logs of a service or a task."""
 
 import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -25,18 +26,20 @@ from pyswarm.common.rules.task_waits import task_error
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.v1.logs_pb2 import LogOptions
+from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 
-
-@click.command(cls=Command, help="Fetch the logs of a service or task.")
-@click.option("-f", "--follow", is_flag=True, help="Follow log output")
-@click.option(
+tail_option = click.option(
     "-n",
     "--tail",
     default="all",
     metavar="N|all",
     help="Number of lines to show from the end of each task's log (default all)",
 )
+
+
+@click.command(cls=Command, help="Fetch the logs of a service or task.")
+@click.option("-f", "--follow", is_flag=True, help="Follow log output")
+@tail_option
 @log_time_options
 @details_option
 @click.option("--container", default="", metavar="NAME", help="Show only this container of each task (default all)")
@@ -80,64 +83,74 @@ def print_logs(
     container: str = "",
 ) -> None:
     """With `until_exit`, show a task's main container and stop following when it exits, as `container logs` does."""
-    now = SYSTEM_CLOCK.now()
-    # If `until` is in the past, there is nothing to follow.
-    follow = follow and not 0 < until <= now
     options = LogOptions(
         follow=follow, tail=tail, since=since, until=until, in_pieces=True, until_exit=until_exit, container=container
     )
-    run(_logs(settings, name, style, options, seconds=until - now if follow and until else None))
+    run_until_end(partial(_print, settings, name, style, options), options)
 
 
-async def _logs(settings: Settings, name: str, style: LogStyle, options: LogOptions, *, seconds: float | None) -> None:
-    """Print the logs. With --follow, stop after `seconds` or when interrupted."""
-    with suppress(TimeoutError):  # `until` was reached
-        async with asyncio.timeout(seconds):
-            await _print(settings, name, style, options)
+def run_until_end(print_lines: Callable[[], Awaitable[None]], options: LogOptions) -> None:
+    """Print the logs. With --follow, stop at `until` or when interrupted."""
+    seconds = options.until - SYSTEM_CLOCK.now()
+    # If `until` is in the past, there is nothing to follow.
+    options.follow = options.follow and (not options.until or seconds > 0)
+
+    async def print_until_end() -> None:
+        with suppress(TimeoutError):  # `until` was reached
+            async with asyncio.timeout(seconds if options.follow and options.until else None):
+                await print_lines()
+
+    run(print_until_end())
 
 
 async def _print(settings: Settings, name: str, style: LogStyle, options: LogOptions) -> None:
     async with connect(settings) as client:
-        service_ids, task_ids, task_list = await _find(client, name)
-        templates = [revision.task_template for revision in task_list.revisions.values()]
-        with_companions = [template for template in templates if template.companions]
-        if options.until_exit and task_ids and with_companions:
-            options.container = container_names(with_companions[0])[0]
-        open_stream = partial(client.logs, service_ids=service_ids, task_ids=task_ids)
-        if options.follow:
-            stream = follow_logs(lambda resumed: open_stream(options=resumed), options)
-        else:
-            # A single container's log is already in order, so it needs no buffering.
-            stream = (
-                open_stream(options=options)
-                if len(task_list.tasks) == 1 and (options.container or not with_companions)
-                else in_timestamp_order(open_stream(options=options))
-            )
-        notes: list[str] = []
-        known_ids = {task.id for task in task_list.tasks}
         origins: dict[tuple[str, str], str] = {}
-        if not options.follow:
-            _report_rejected(task_list)
-        async for message in stream:
-            if message.note:
-                notes.append(message.note)
-                echo_stderr(escape_line(message.note))
-                continue
-            if message.task_id not in known_ids:
-                # A task that was created while following.
-                task_list = await client.tasks(service_ids=service_ids, ids=() if service_ids else task_ids)
-                known_ids |= {message.task_id, *(task.id for task in task_list.tasks)}
+        async for message, task_list in read_logs(client, *await _find(client, name), options):
             if (source := (message.task_id, message.container)) not in origins:
                 origins[source] = origin_of(message.task_id, task_list, style, message.container)
             write_chunks(
                 (chunk.stream, log_lines(chunk, message.details, origins[source], style))
                 for chunk in chunks_of(message)
             )
-        if notes and not options.follow:
-            raise Unavailable(
-                "the logs are incomplete",
-                remedy="The messages above name the missing logs; `pyswarm node ls` shows which nodes are connected.",
-            )
+
+
+async def read_logs(
+    client: ControlClient, service_ids: Sequence[str], task_ids: Sequence[str], task_list: TaskList, options: LogOptions
+) -> AsyncIterator[tuple[LogMessage, TaskList]]:
+    """Yield each message with a task list that has its task. Raises Unavailable if logs are missing."""
+    templates = [revision.task_template for revision in task_list.revisions.values()]
+    with_companions = [template for template in templates if template.companions]
+    if options.until_exit and task_ids and with_companions:
+        options.container = container_names(with_companions[0])[0]
+    open_stream = partial(client.logs, service_ids=service_ids, task_ids=task_ids)
+    if options.follow:
+        stream = follow_logs(lambda resumed: open_stream(options=resumed), options)
+    else:
+        # A single container's log is already in order, so it needs no buffering.
+        stream = (
+            open_stream(options=options)
+            if len(task_list.tasks) == 1 and (options.container or not with_companions)
+            else in_timestamp_order(open_stream(options=options))
+        )
+    notes: list[str] = []
+    lists = {task.id: task_list for task in task_list.tasks}
+    if not options.follow:
+        _report_rejected(task_list)
+    async for message in stream:
+        if message.note:
+            notes.append(message.note)
+            echo_stderr(escape_line(message.note))
+            continue
+        if message.task_id not in lists:
+            # A task that was created while following. It is found by its id, since a service may be gone.
+            lists[message.task_id] = await client.tasks(ids=[message.task_id])
+        yield message, lists[message.task_id]
+    if notes and not options.follow:
+        raise Unavailable(
+            "the logs are incomplete",
+            remedy="The messages above name the missing logs; `pyswarm node ls` shows which nodes are connected.",
+        )
 
 
 def _report_rejected(tasks: TaskList) -> None:

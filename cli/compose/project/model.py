@@ -13,6 +13,7 @@ class Project(Struct, frozen=True):
     `default_name` is the name that the project would have without `--name`. `directory` is absolute, and every relative
     path in `tree` starts there, whichever file it was written in. `environment` has the variables of the process and of
     `.env`. `files` are the Compose files that were given or discovered, as messages name them.
+    `profiles` are all that the files name, active or not.
 
     In `tree`, `include`, `extends`, `profiles`, `env_file`, `label_file` and `volumes_from` are resolved and gone, and
     so are list entries that a later one overrides. Each service is a mapping. `inactive_services` are those that no
@@ -29,3 +30,4 @@ class Project(Struct, frozen=True):
     files: tuple[str, ...] = ()
     read_files: tuple[str, ...] = ()
     """`files`, and then all others that were read for `tree`, such as `.env` and included files."""
+    profiles: tuple[str, ...] = ()

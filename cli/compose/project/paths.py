@@ -14,7 +14,14 @@ from pyswarm.common.rules.windows import is_windows_path, split_short_mount
 _REMOTE = re.compile(r"[a-zA-Z][\w+.-]*://|git@|github\.com/|service:|target:")
 
 _TOP_PATHS = ("secrets.*.file", "configs.*.file")
-_CONTAINER_PATHS = ("build.context", "build.additional_contexts.*", "env_file.*", "env_file.*.path", "label_file.*")
+_CONTAINER_PATHS = (
+    "build.context",
+    "build.additional_contexts.*",
+    "env_file.*",
+    "env_file.*.path",
+    "label_file.*",
+    "develop.watch.*.path",
+)
 
 
 def is_remote(path: str) -> bool:

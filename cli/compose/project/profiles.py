@@ -26,6 +26,11 @@ def with_profiles(top: Table, profiles: Collection[str], selected: Collection[st
     return with_services(with_entries(top, {"services": remaining}), active), inactive
 
 
+def referenced_services(service: Section) -> list[str]:
+    """Return the keys of the services that this one needs."""
+    return [name for _, name, _ in _references(service)]
+
+
 def _is_active(service: Section, profiles: Collection[str]) -> bool:
     own = service.texts("profiles")
     return not own or _ALL_PROFILES in profiles or any(profile in profiles for profile in own)

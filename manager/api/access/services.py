@@ -217,7 +217,8 @@ class ServiceRules:
 def _only_scales_or_restarts(old: Service, new: Service) -> bool:
     is_paused_or_resumed = new.spec == old.spec and new.update_status != old.update_status
     has_new_login = not {s.login for s in new.logins} <= {s.login for s in old.logins}
-    return _with_scale_of(new.spec, old.spec) == old.spec and not is_paused_or_resumed and not has_new_login
+    has_pulled = not set(new.pulled_images) <= set(old.pulled_images)  # an admin's next `up` would deploy them
+    return _with_scale_of(new.spec, old.spec) == old.spec and not (is_paused_or_resumed or has_new_login or has_pulled)
 
 
 def _with_scale_of(spec: ServiceSpec, other: ServiceSpec) -> ServiceSpec:

@@ -1,0 +1,181 @@
+"""`pyswarm compose stop`, `start` and `restart`. They change no deployed version, and wait for their result."""
+
+import asyncio
+import sys
+from collections.abc import Collection, Sequence
+
+import click
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.run import run_with, with_client
+from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands.compose.selection import Selection, select, selected_members, services_argument
+from pyswarm.cli.commands.following import continues_in_background, run_and_follow
+from pyswarm.cli.commands.optimistic_update import update_with_retry
+from pyswarm.cli.commands.projects.down import wait_for_stop
+from pyswarm.cli.commands.projects.options import discard_writes_option, group_options
+from pyswarm.cli.commands.projects.planning import DeployedStack, read_stack
+from pyswarm.cli.commands.projects.written_files import confirm_discarding, describe_writes
+from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.progress.follow import follow
+from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.cli.projects.members import members_of
+from pyswarm.cli.projects.selection import in_dependency_order, with_dependencies, with_restarted_dependents
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Service
+
+_stop_options = all_of(
+    click.option(
+        "-t",
+        "--timeout",
+        type=click.IntRange(min=0),
+        metavar="SECONDS",
+        help="Fail if a service's stop_grace_period is shorter, because that is what applies",
+    ),
+    discard_writes_option,
+)
+
+
+@click.command(cls=Command, help="Stop services, and keep them and their data. `start` or `up` starts them again.")
+@_stop_options
+@services_argument
+@pass_settings
+def stop(settings: Settings, timeout: int | None, discard_writes: bool, services: Sequence[str]) -> None:
+    selection = select(group_options(), services)
+    stack, names = run_with(connect(settings), lambda client: _read(client, selection))
+    # What has ended by itself stays as it is, so that `start` does not repeat a completed step.
+    names = {name for name in names if not (stack.states[name].has_completed or stack.states[name].has_stopped)}
+    _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes)
+
+    async def stop_services(client: ControlClient) -> None:
+        for group in reversed(in_dependency_order(stack.services, names)):
+            for service in group:
+                await client.set_stopped(service, is_stopped=True)
+                click.echo(f"Stopping service {service.spec.name}")
+            await wait_for_stop(client, await client.tasks(service_ids=[service.id for service in group]))
+
+    if not names:
+        echo_stderr(f"Project {selection.stack} has nothing to stop.")
+    run_with(connect(settings), stop_services)
+
+
+@click.command(
+    cls=Command,
+    help="Start stopped services, with the replicas that they had. Their dependencies and failed services are started "
+    "too. A completed step runs again only if it is named.",
+)
+@click.option("--wait", is_flag=True, expose_value=False, help="No effect: `start` always waits until they are up")
+@click.option("--wait-timeout", type=click.FloatRange(min=0), default=0, metavar="SECONDS", help="Fail after this time")
+@services_argument
+@pass_settings
+def start(settings: Settings, wait_timeout: float, services: Sequence[str]) -> None:
+    selection = select(group_options(), services)
+
+    async def start_services(client: ControlClient) -> None:
+        stack, named = await _read(client, selection, verb="start")
+        names = with_dependencies(list(stack.specs.values()), named) & stack.specs.keys()
+        started = []
+        for service in (service for group in in_dependency_order(stack.services, names) for service in group):
+            name, state = service.spec.name, stack.states[service.spec.name]
+            if service.is_stopped or state.has_stopped or (state.has_completed and services and name in named):
+                await _start_again(client, service)
+            elif state.is_settled:
+                continue
+            started.append(name)
+        try:
+            async with asyncio.timeout(wait_timeout or None):
+                await _wait(client, selection, stack, started)
+        except TimeoutError:
+            remedy = "They keep starting: see `pyswarm compose ps -a`."
+            raise FailedPrecondition(f"the services were not up within {wait_timeout:g} s", remedy=remedy) from None
+
+    run_and_follow(with_client(connect(settings), start_services), status_command="pyswarm compose ps -a")
+
+
+@click.command(
+    cls=Command,
+    help="Restart services as they are deployed. Edits need `up`. A job or a completed step runs only if it is named.",
+)
+@_stop_options
+@click.option("--no-deps", is_flag=True, help="Do not restart the services that depend on these with `restart: true`")
+@services_argument
+@pass_settings
+def restart(
+    settings: Settings, timeout: int | None, discard_writes: bool, no_deps: bool, services: Sequence[str]
+) -> None:
+    selection = select(group_options(), services)
+    if selection.project is not None and not no_deps:
+        selection = replace(selection, keys=with_restarted_dependents(selection.project, services))
+    stack, names = run_with(connect(settings), lambda client: _read(client, selection, verb="restart"))
+    if not services:
+        jobs = {service.spec.name for service in stack.services if service.spec.mode.is_job and not service.is_stopped}
+        names = {name for name in names - jobs if not stack.states[name].has_completed}
+    _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes)
+
+    async def restart_services(client: ControlClient) -> None:
+        for group in in_dependency_order(stack.services, names):
+            before = await read_stack(client, selection.stack)
+            for service in group:
+                await _start_again(client, service)
+            await _wait(client, selection, before, [service.spec.name for service in group])
+
+    run_and_follow(
+        with_client(connect(settings), restart_services),
+        status_command="pyswarm compose ps -a",
+        advice="Services that are not listed above are not restarted.",
+    )
+
+
+async def _read(client: ControlClient, selection: Selection, *, verb: str = "") -> tuple[DeployedStack, set[str]]:
+    """Return the stack and the selected services. With a `verb`, raise FailedPrecondition if one is not deployed."""
+    stack = await read_stack(client, selection.stack)
+    members = selected_members(selection, stack.rows)
+    keys, names = {member.key for member in members}, {member.row.spec.name for member in members}
+    if verb and (not members or keys < set(selection.keys)):
+        missing = next((f'service "{key}"' for key in selection.keys if key not in keys), f"project {selection.stack}")
+        raise FailedPrecondition(f"{missing} has no container to {verb}", remedy="Deploy it with `pyswarm compose up`.")
+    echo_warnings(
+        f"{member.key} is affected too, because services that share a network run in one task"
+        for member in members_of(selection.stack, stack.rows)
+        if member.row.spec.name in names and member.key not in keys
+    )
+    return stack, names
+
+
+def _check_may_stop(
+    settings: Settings, stack: DeployedStack, names: Collection[str], *, timeout: int | None, discard_writes: bool
+) -> None:
+    """Refuse to kill a program sooner than the user allows, and ask before files are lost with their tasks."""
+    services = [service for service in stack.services if service.spec.name in names]
+    for service in services:
+        if timeout and (grace := service.spec.task_template.container_spec.stop_grace_period_seconds) < timeout:
+            raise FailedPrecondition(
+                f"--timeout cannot extend the {grace:g} s after which service {service.spec.name} is killed",
+                remedy="Nothing was changed. Leave --timeout out, or set stop_grace_period in the Compose file.",
+            )
+    if not discard_writes and (writes := run_with(connect(settings), lambda client: describe_writes(client, services))):
+        confirm_discarding(writes)
+
+
+async def _start_again(client: ControlClient, service: Service) -> None:
+    """A forced update is no deployment: the stack's record stays, and `up` keeps the counter."""
+
+    async def force_update(current: Service) -> None:
+        task = current.spec.task_template
+        task = replace(task, force_update=task.force_update + 1)
+        await client.update_service(current, replace(current.spec, task_template=task))
+
+    if service.is_stopped:
+        await client.set_stopped(service, is_stopped=False)
+    else:
+        await update_with_retry(lambda: client.service(service.id), force_update)
+    click.echo(f"{'Starting' if service.is_stopped else 'Restarting'} service {service.spec.name}")
+
+
+async def _wait(client: ControlClient, selection: Selection, before: DeployedStack, names: Sequence[str]) -> None:
+    """Wait as `up` does. Raises FailedPrecondition if a service does not come up."""
+    if goals := [before.states[name].goal for name in names]:
+        with continues_in_background():
+            echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=False), stack=selection.stack))

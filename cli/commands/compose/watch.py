@@ -1,0 +1,92 @@
+"""`pyswarm compose watch`: run `up` after each change. cli/projects/watching.py says which files count."""
+
+import os
+import time
+from collections import Counter
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import click
+
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.compose.selection import load_services, services_argument
+from pyswarm.cli.commands.projects.options import group_options
+from pyswarm.cli.commands.projects.up import up
+from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.compose.trees import nodes_at, text_at
+from pyswarm.cli.failure import explain
+from pyswarm.cli.projects.watching import Stamps, WatchedPath, changed_paths, read_stamps, watched_paths
+from pyswarm.common.printable import escape_line
+from pyswarm.proto.errors import InvalidArgument, SwarmError
+
+_INTERVAL_SECONDS: Final = 0.3
+_IDLE_FACTOR: Final = 30
+"""The pause between two scans is this many times their CPU time, so a large project costs about 3% of a core."""
+_SETTLE_ROUNDS_MAX: Final = 10
+_ECHOES_MAX: Final = 3
+"""A file that changes during this many deploys in a row is taken for this command's own output."""
+
+
+@click.command(cls=Command, help="Run `up`, and again whenever the project's files change. Ctrl-C ends it.")
+@click.option("--no-up", is_flag=True, help="Do not deploy before the first change")
+@click.option("--quiet", is_flag=True, help="Suppress progress output")
+@click.option("--prune/--no-prune", hidden=True, expose_value=False)
+@services_argument
+@click.pass_context
+def watch(ctx: click.Context, no_up: bool, quiet: bool, services: Sequence[str]) -> None:
+    if "-" in group_options().files:
+        raise InvalidArgument("standard input cannot be watched", remedy="Name a file with -f.")
+    project, keys = load_services(group_options(), services, with_dependencies=True)
+    actions = set(map(text_at, nodes_at(project.tree, "services.*.develop.watch.*.action")))
+    echo_warnings(f"the action {name} only runs `up`" for name in sorted(actions & {"restart", "sync+exec"}))
+    watched, echoes = watched_paths(project, keys), Counter[str]()
+    stamps, should_deploy = read_stamps(watched), not no_up
+    while True:
+        if should_deploy:
+            _deploy(ctx, ["--quiet"] * quiet + ["--", *services])
+        echo_stderr("Watching for changes. Press Ctrl-C to stop.")
+        current = _after_pause(watched, _INTERVAL_SECONDS)[0]
+        echoes = Counter({path: echoes[path] + 1 for path in changed_paths(stamps, current)})
+        changed = {path for path, count in echoes.items() if count < _ECHOES_MAX}
+        if not changed:
+            changed = _wait_for_change(watched, current)
+            echoes = Counter({path: count for path, count in echoes.items() if path not in changed})
+        names = sorted(map(os.path.relpath, changed))
+        echo_stderr(escape_line(f"Changed: {', '.join(names[:3])}{', …' * (len(names) > 3)}"))
+        try:
+            watched = watched_paths(*load_services(group_options(), services, with_dependencies=True))
+        except (SwarmError, OSError, UnicodeError):
+            # `up` reports it. The fix may be in a file that the project has not named before.
+            watched.add(WatchedPath(project.directory, ignored=("*/*",)))
+        # Read before the deploy, so that an edit during it is not missed.
+        stamps, should_deploy = read_stamps(watched), True
+
+
+def _deploy(ctx: click.Context, arguments: list[str]) -> None:
+    try:
+        with up.make_context("up", arguments, parent=ctx.parent) as up_context:
+            up.invoke(up_context)
+    except BrokenPipeError:
+        raise
+    except (SwarmError, OSError, UnicodeError, click.ClickException) as error:
+        echo_stderr(explain(error)[0])
+
+
+def _wait_for_change(watched: Collection[WatchedPath], stamps: Stamps) -> set[str]:
+    """Return the changed paths once they have stopped changing, as when an editor has saved all its files."""
+    current, seconds = stamps, 0.0
+    while current == stamps:
+        current, seconds = _after_pause(watched, max(_INTERVAL_SECONDS, seconds * _IDLE_FACTOR))
+    changed = changed_paths(stamps, current)
+    for _ in range(_SETTLE_ROUNDS_MAX):
+        previous, current = current, _after_pause(watched, _INTERVAL_SECONDS / 2)[0]
+        if current == previous:
+            break
+    return changed | changed_paths(stamps, current)
+
+
+def _after_pause(watched: Collection[WatchedPath], seconds: float) -> tuple[Stamps, float]:
+    """Also return the CPU time of the scan."""
+    time.sleep(seconds)
+    started_at = time.process_time()
+    return read_stamps(watched), time.process_time() - started_at

@@ -1,0 +1,108 @@
+"""Find the files that `compose watch` watches, and detect their changes by comparing the results of `stat`.
+
+Polling works alike on every platform and on network file systems. commands/compose/watch.py paces it.
+"""
+
+import os
+import stat
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from pyswarm.cli.compose.document import Table, failure
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.trees import nodes_at, scalars_in, services_of, text_at
+from pyswarm.cli.flags.build import directory_of
+from pyswarm.cli.projects.builds import with_builds
+from pyswarm.cli.projects.mounts.declarations import read_declarations
+from pyswarm.cli.projects.mounts.model import MountKind
+from pyswarm.cli.projects.mounts.paths import ProjectPaths
+from pyswarm.common.dockerfile.patterns import walk
+
+_TEMPORARY: Final = (".git", ".idea", "__pycache__", "*~", ".*.sw[nopx]", "4913", ".#*", "#*#", "*___jb_*___")
+"""The files of git, editors and Python, at any depth."""
+
+Stamps = dict[str, tuple[int, ...]]
+"""What changes with a file's content or mode, by path."""
+
+
+class WatchedPath(NamedTuple):
+    """A file, or a directory without what is `ignored`. If there are patterns in `only`, just what they match."""
+
+    path: str
+    ignored: tuple[str, ...] = ()
+    only: tuple[str, ...] = ()
+
+
+def watched_paths(project: Project, keys: Collection[str]) -> set[WatchedPath]:
+    """A service's `develop.watch` replaces its build contexts and mounts. Raises SwarmError, OSError."""
+    paths = ProjectPaths((Path(project.directory).as_posix(),), Path.home().as_posix())
+    payloads = (text_at(node) for kind in ("secrets", "configs") for node in nodes_at(project.tree, f"{kind}.*.file"))
+    watched = {WatchedPath(paths.absolute(path)) for path in (*project.read_files, *payloads)}
+    watched.add(WatchedPath(project.directory, only=(".env", "compose.override.y*ml", "docker-compose.override.y*ml")))
+    built_project, builds = with_builds(project)
+    declarations = read_declarations(project, paths)
+    for key in keys:
+        service, own = services_of(built_project.tree)[key], dict[str, WatchedPath]()
+        for mount in declarations.mounts:
+            if (
+                mount.container.service == key
+                and mount.path
+                and declarations.overrides.get(mount.path) is not MountKind.HOST
+            ):
+                own[f"mount {mount.path}"] = WatchedPath(paths.absolute(mount.path))
+        for build in (build for build in builds if build.name == service.text("image")):
+            for context in (build.context, *build.named_contexts.values()):
+                if isinstance(context, Path):
+                    dockerfile = context / (build.dockerfile or "Dockerfile")
+                    own[context.as_posix()] = WatchedPath(
+                        str(context), tuple(directory_of(str(context), dockerfile).ignored)
+                    )
+                    watched |= {WatchedPath(str(dockerfile)), WatchedPath(str(context / ".dockerignore"))}
+        rules = service.section("develop").items("watch")
+        for rule in rules:
+            if not isinstance(rule, Table) or not text_at(rule, "path"):
+                raise failure(rule.location, f"{service.name('develop')}.watch: a rule needs a path")
+            path = paths.absolute(text_at(rule, "path"))
+            ignored = (*(own[path].ignored if path in own else ()), *_patterns(rule, "ignore"))
+            watched.add(WatchedPath(path, ignored, _patterns(rule, "include")))
+        watched.update(() if rules else own.values())
+    return watched
+
+
+def _patterns(rule: Table, key: str) -> tuple[str, ...]:
+    return tuple(item.text for node in nodes_at(rule, key) for item in scalars_in(node) if not item.is_null)
+
+
+def read_stamps(watched: Iterable[WatchedPath]) -> Stamps:
+    """Directories are left out: their times change with every temporary file."""
+    stamps: Stamps = {}
+    for item in watched:
+        for path in _files(item):
+            try:
+                info = os.stat(path)
+            except OSError:
+                continue  # a file that is missing has no stamp, so its return is a change
+            if stat.S_ISREG(info.st_mode):
+                stamps[path] = (info.st_mtime_ns, info.st_size, info.st_ino, info.st_mode)
+    return stamps
+
+
+def _files(item: WatchedPath) -> Iterator[str]:
+    yield item.path
+    ignored = (*item.ignored, *(f"**/{name}" for name in _TEMPORARY))
+    for path in walk(partial(_children, item.path), without=ignored, only=item.only):
+        yield os.path.join(item.path, path)
+
+
+def _children(top: str, directory: str) -> Sequence[tuple[str, bool]]:
+    try:
+        with os.scandir(os.path.join(top, directory)) as entries:
+            return [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
+    except OSError:
+        return ()  # it is no directory, has just been removed, or is unreadable; `up` reports what matters
+
+
+def changed_paths(old: Stamps, new: Stamps) -> set[str]:
+    return {path for path, _ in old.items() ^ new.items()}
