@@ -120,6 +120,10 @@ def restart(
             for service in group:
                 await _start_again(client, service)
             await _wait(client, selection, before, [service.spec.name for service in group])
+        # Others may have exited when they lost their connections.
+        after = await read_stack(client, selection.stack)
+        working = [name for name, state in stack.states.items() if state.is_settled and name in after.states]
+        await _wait(client, selection, after, [name for name in working if not after.states[name].is_settled])
 
     run_and_follow(
         with_client(connect(settings), restart_services),

@@ -189,8 +189,9 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     restarted = _restart_reasons(deployed, services, forced=dict.fromkeys(named, flag) if flag else {})
     stale = _stale_volumes(deployed, deployed_mounts, services)
     restarted = {name: f"{min(volumes)} has the files of another deploy" for name, volumes in stale.items()} | restarted
-    untouched = {name for name, spec in kept.items() if spec == deployed.specs[name] and name not in restarted}
-    sent = [spec for spec in services if spec.name not in untouched]
+    stopped = {row.spec.name: "it is stopped" for row in deployed.rows if row.service.is_stopped}
+    untouched = {name for name, spec in kept.items() if spec == deployed.specs[name]}
+    sent = [spec for spec in services if spec.name not in untouched or spec.name in stopped | restarted]
     # As under Compose, a changed secret or config file is simply used.
     policy = ContentPolicy(rotated_secrets=frozenset(secret.name for secret in request.secrets), rotates_configs=True)
     deploy = replace(
@@ -205,7 +206,6 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         planned = await client.plan_deploy(deploy)
     conflicts = await find_conflicts(client, name, translation.mounts, deployed_mounts, builds)
 
-    stopped = {row.spec.name: "it is stopped" for row in deployed.rows if row.service.is_stopped}
     summary = Summary(
         name,
         tuple(summarize_services(services, planned, deployed.specs, unbuilt=unbuilt, restarted=stopped | restarted)),

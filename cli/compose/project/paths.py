@@ -34,7 +34,7 @@ def joined(directory: str, path: str) -> str:
     if not path or path.startswith(("/", "~")) or is_windows_path(path) or is_remote(path):
         return path
     result = posixpath.normpath(posixpath.join(directory, path))
-    return result if result.partition("/")[0] in (".", "..") or is_windows_path(result) else f"./{result}"
+    return result if result.partition("/")[0] in ("", ".", "..") or is_windows_path(result) else f"./{result}"
 
 
 def rebased(top: Table, directory: str) -> Table:

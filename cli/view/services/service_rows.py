@@ -29,6 +29,8 @@ def service_row(row: ServiceRow, *, no_trunc: bool = False) -> Row:
     service = row.service
     limit = service.spec.task_template.placement.max_replicas
     replicas = f"{row.running}/{row.desired - row.completed_replicas}"
+    if service.is_stopped:
+        replicas += " (stopped)"
     if (autoscale := service.spec.autoscale) is not None:
         replicas += f" (auto {autoscale.min_replicas}-{autoscale.max_replicas})"
     if limit:

@@ -32,7 +32,8 @@ def with_retained(stack: Stack | None, deployment: Deployment, retained: Collect
     """
     if stack is None or not retained:
         return deployment
-    requested = {spec.name: spec for spec in deployment.services}
+    kept = {spec.name for spec in stack.services if spec.name in retained}
+    requested = {spec.name: spec for spec in deployment.services if spec.name not in kept}
     # The recorded order is kept, so that a partial deploy without changes leaves the record as it is.
     services = {spec.name: spec for spec in stack.services if spec.name in retained or spec.name in requested}
     networks = {spec.name: spec for spec in (*stack.networks, *deployment.networks)}

@@ -51,6 +51,17 @@ async def test_an_elevated_service_can_be_scaled_and_restarted() -> None:
     assert (service.spec.mode.replicated.replicas, service.spec_version) == (3, 2)
 
 
+async def test_an_elevated_service_can_be_stopped_but_not_given_a_pulled_image() -> None:
+    api = await with_agent()
+    await api.update(AGENT, is_stopped=True)
+    assert api.service("shop_agent").is_stopped
+    pulled = [f"{AGENT.task_template.container_spec.image}@sha256:{'1' * 64}"]
+    with pytest.raises(PermissionDenied):
+        await api.update(AGENT, pulled_images=pulled)
+    await api.update(in_stack("shop_web"), pulled_images=pulled)
+    assert api.service("shop_web").pulled_images == tuple(pulled)
+
+
 async def test_a_stack_with_an_unchanged_elevated_service_can_be_deployed_and_rolled_back() -> None:
     api = await with_agent()
     response = await api.deploy("shop", AGENT, in_stack("shop_web", image="registry.lab:5000/web:2"), KEY)
