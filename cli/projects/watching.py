@@ -22,6 +22,7 @@ from pyswarm.common.dockerfile.patterns import walk
 
 _TEMPORARY: Final = (".git", ".idea", "__pycache__", "*~", ".*.sw[nopx]", "4913", ".#*", "#*#", "*___jb_*___")
 """The files of git, editors and Python, at any depth."""
+_END_BYTES: Final = 65536
 
 Stamps = dict[str, tuple[int, ...]]
 """What changes with a file's content or mode, by path."""
@@ -106,3 +107,12 @@ def _children(top: str, directory: str) -> Sequence[tuple[str, bool]]:
 
 def changed_paths(old: Stamps, new: Stamps) -> set[str]:
     return {path for path, _ in old.items() ^ new.items()}
+
+
+def has_near_end(path: str, text: str) -> bool:
+    try:
+        with open(path, "rb") as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - _END_BYTES))
+            return text.encode() in file.read(_END_BYTES)
+    except OSError:
+        return False  # it was removed, which is a change like any other

@@ -1,8 +1,8 @@
 """`pyswarm compose watch`: run `up` after each change. cli/projects/watching.py says which files count."""
 
 import os
+import sys
 import time
-from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -15,7 +15,7 @@ from pyswarm.cli.commands.projects.up import up
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.compose.trees import nodes_at, text_at
 from pyswarm.cli.failure import explain
-from pyswarm.cli.projects.watching import Stamps, WatchedPath, changed_paths, read_stamps, watched_paths
+from pyswarm.cli.projects.watching import Stamps, WatchedPath, changed_paths, has_near_end, read_stamps, watched_paths
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 
@@ -23,8 +23,6 @@ _INTERVAL_SECONDS: Final = 0.3
 _IDLE_FACTOR: Final = 30
 """The pause between two scans is this many times their CPU time, so a large project costs about 3% of a core."""
 _SETTLE_ROUNDS_MAX: Final = 10
-_ECHOES_MAX: Final = 3
-"""A file that changes during this many deploys in a row is taken for this command's own output."""
 
 
 @click.command(cls=Command, help="Run `up`, and again whenever the project's files change. Ctrl-C ends it.")
@@ -39,18 +37,20 @@ def watch(ctx: click.Context, no_up: bool, quiet: bool, services: Sequence[str])
     project, keys = load_services(group_options(), services, with_dependencies=True)
     actions = set(map(text_at, nodes_at(project.tree, "services.*.develop.watch.*.action")))
     echo_warnings(f"the action {name} only runs `up`" for name in sorted(actions & {"restart", "sync+exec"}))
-    watched, echoes = watched_paths(project, keys), Counter[str]()
+    watched = watched_paths(project, keys)
     stamps, should_deploy = read_stamps(watched), not no_up
+    # A log of this command may be in a watched folder. It is recognized by this line, so that it starts no deploy.
+    notice = f"Watching for changes (process {os.getpid()}). Press Ctrl-C to stop."
     while True:
         if should_deploy:
             _deploy(ctx, ["--quiet"] * quiet + ["--", *services])
-        echo_stderr("Watching for changes. Press Ctrl-C to stop.")
-        current = _after_pause(watched, _INTERVAL_SECONDS)[0]
-        echoes = Counter({path: echoes[path] + 1 for path in changed_paths(stamps, current)})
-        changed = {path for path, count in echoes.items() if count < _ECHOES_MAX}
-        if not changed:
-            changed = _wait_for_change(watched, current)
-            echoes = Counter({path: count for path, count in echoes.items() if path not in changed})
+        click.echo(notice)
+        if not sys.stderr.isatty() and not os.path.sameopenfile(1, 2):
+            echo_stderr(notice)
+        changed: list[str] = []
+        while not changed:
+            before, stamps = stamps, _wait_for_change(watched, stamps)
+            changed = [path for path in changed_paths(before, stamps) if not has_near_end(path, notice)]
         names = sorted(map(os.path.relpath, changed))
         echo_stderr(escape_line(f"Changed: {', '.join(names[:3])}{', …' * (len(names) > 3)}"))
         try:
@@ -72,21 +72,15 @@ def _deploy(ctx: click.Context, arguments: list[str]) -> None:
         echo_stderr(explain(error)[0])
 
 
-def _wait_for_change(watched: Collection[WatchedPath], stamps: Stamps) -> set[str]:
-    """Return the changed paths once they have stopped changing, as when an editor has saved all its files."""
-    current, seconds = stamps, 0.0
-    while current == stamps:
-        current, seconds = _after_pause(watched, max(_INTERVAL_SECONDS, seconds * _IDLE_FACTOR))
-    changed = changed_paths(stamps, current)
+def _wait_for_change(watched: Collection[WatchedPath], stamps: Stamps) -> Stamps:
+    """Return the new stamps once they have stopped changing, as when an editor has saved all its files."""
+    started_at = time.process_time()
+    while (current := read_stamps(watched)) == stamps:
+        time.sleep(max(_INTERVAL_SECONDS, (time.process_time() - started_at) * _IDLE_FACTOR))
+        started_at = time.process_time()
     for _ in range(_SETTLE_ROUNDS_MAX):
-        previous, current = current, _after_pause(watched, _INTERVAL_SECONDS / 2)[0]
+        time.sleep(_INTERVAL_SECONDS / 2)
+        previous, current = current, read_stamps(watched)
         if current == previous:
             break
-    return changed | changed_paths(stamps, current)
-
-
-def _after_pause(watched: Collection[WatchedPath], seconds: float) -> tuple[Stamps, float]:
-    """Also return the CPU time of the scan."""
-    time.sleep(seconds)
-    started_at = time.process_time()
-    return read_stamps(watched), time.process_time() - started_at
+    return current

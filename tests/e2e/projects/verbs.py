@@ -108,7 +108,7 @@ def test_ps_logs_exec_and_cp_find_replicas_sidecars_and_long_names(cluster: Clus
 
     viewer = cluster.pyswarm("user", "create", f"viewer-{name}", "--role=viewer", "--credentials").strip()
     for words in (("stop",), ("restart", "web"), ("exec", "web", "true")):
-        developer.laptop.fails("pyswarm", "compose", "-p", name, *words, PYSWARM_CREDENTIALS=viewer)
+        assert "viewer" in developer.laptop.fails("compose", "-p", name, *words, PYSWARM_CREDENTIALS=viewer)
     assert len(containers(developer, "web")) == 3
 
 
@@ -135,7 +135,7 @@ def test_stop_start_and_restart_keep_counts_data_and_the_rollback_target(develop
     assert {c["State"] for c in containers(developer, "-a")} == {"exited"}
     assert "| db" in developer.ok("compose", "logs", "db")
     developer.ok("service", "ls")
-    developer.laptop.ok("pyswarm", "compose", "-p", name, "start")
+    developer.laptop.ok("compose", "-p", name, "start")
     assert [(c["Name"], c["State"]) for c in containers(developer)] == before
     assert developer.ok("compose", "exec", "db", "cat", "/data/file") == "kept\n"
 
@@ -242,3 +242,4 @@ def test_watch_deploys_edits_survives_mistakes_and_ignores_its_own_log(cluster: 
         cluster.until(lambda: "run their previous version" in log.read_text(), "the failed deploy")
         developer.write({"compose.yaml": text, "index.html": "two"})
         wait_for("two")
+    assert "watch.log" not in log.read_text()
