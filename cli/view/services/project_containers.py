@@ -84,7 +84,7 @@ def container_row(
         "Status": _status(task, ended, now),
         "Health": _health(task),
         "ExitCode": _exit_code(ended) if state in ("exited", "restarting") else 0,
-        "Ports": ", ".join(filter(None, (ports_text(ports), routes_text(routes)))),
+        "Ports": ", ".join(filter(None, (ports_text(ports).replace("*:", "0.0.0.0:"), routes_text(routes)))),
         "Publishers": [
             {
                 "URL": port.host_ip or "0.0.0.0",
