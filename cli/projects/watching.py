@@ -40,7 +40,7 @@ def watched_paths(project: Project, keys: Collection[str]) -> set[WatchedPath]:
     """A service's `develop.watch` replaces its build contexts and mounts. Raises SwarmError, OSError."""
     paths = ProjectPaths((Path(project.directory).as_posix(),), Path.home().as_posix())
     payloads = (text_at(node) for kind in ("secrets", "configs") for node in nodes_at(project.tree, f"{kind}.*.file"))
-    watched = {WatchedPath(paths.absolute(path)) for path in (*project.read_files, *payloads)}
+    watched = set(map(WatchedPath, (*map(os.path.abspath, project.read_files), *map(paths.absolute, payloads))))
     watched.add(WatchedPath(project.directory, only=(".env", "compose.override.y*ml", "docker-compose.override.y*ml")))
     built_project, builds = with_builds(project)
     declarations = read_declarations(project, paths)
