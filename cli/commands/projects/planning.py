@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.requirements import unmet_needs
-from pyswarm.cli.client.stack_volumes import StackVolume, list_stack_volumes
+from pyswarm.cli.client.stack_volumes import list_stack_volumes
 from pyswarm.cli.commands.projects.conflicts import Conflicts, find_conflicts
 from pyswarm.cli.commands.projects.pinning import ProjectImages
+from pyswarm.cli.commands.projects.stale_folders import StaleVolumes, stale_volumes
 from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
 from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import StackRequest, adapt_to_cluster, deploy_of, explaining_refusals
@@ -26,7 +27,7 @@ from pyswarm.cli.projects.builds import SERVICE, ImageBuild
 from pyswarm.cli.projects.host_folders import find_folders, plan_folders, with_folder_notes
 from pyswarm.cli.projects.image_volumes import container_origins, image_volume_rows
 from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
-from pyswarm.cli.projects.mounts import DeployedMounts, MountKind, Upload, fetch_deployed
+from pyswarm.cli.projects.mounts import MountKind, Upload, fetch_deployed
 from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.previews import with_free_ports, with_own_names
 from pyswarm.cli.projects.renewed_volumes import Generations, with_current_names
@@ -51,7 +52,6 @@ from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec, configs_of, images_of, mounts_of, route_secret_names, secrets_of
-from pyswarm.proto.model.states import TaskState
 
 _PLACEHOLDER_DIGEST: Final = "sha256:" + "0" * 64
 """Stands for the digest of an image that has never been built. It is only planned, never deployed."""
@@ -118,7 +118,7 @@ class ProjectPlan:
     data_volumes: frozenset[str]
     kept: frozenset[str] = frozenset()
     conflicts: Conflicts = dataclasses.field(default_factory=Conflicts)
-    stale_volumes: Sequence[StackVolume] = ()
+    stale_volumes: StaleVolumes = dataclasses.field(default_factory=dict)
 
     @property
     def selected(self) -> frozenset[str]:
@@ -187,8 +187,11 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     services = (*services, *kept.values())
     flag = "--force-recreate" if options.force_recreate else "--renew-anon-volumes" * options.renew_anon_volumes
     restarted = _restart_reasons(deployed, services, forced=dict.fromkeys(named, flag) if flag else {})
-    stale = _stale_volumes(deployed, deployed_mounts, services)
-    restarted = {name: f"{min(volumes)} has the files of another deploy" for name, volumes in stale.items()} | restarted
+    # A service that gets other files merges them anyway.
+    merges = {spec.name: merges_of(spec.task_template) for spec in services}
+    unchanged = [row for row in deployed.rows if merges.get(row.spec.name) == merges_of(row.spec.task_template)]
+    stale = stale_volumes(unchanged, deployed.tasks, deployed_mounts)
+    restarted = {name: f"{volumes[0].name} has other files" for name, volumes in stale.items()} | restarted
     stopped = {row.spec.name: "it is stopped" for row in deployed.rows if row.service.is_stopped}
     untouched = {name for name, spec in kept.items() if spec == deployed.specs[name]}
     sent = [spec for spec in services if spec.name not in untouched or spec.name in stopped | restarted]
@@ -225,7 +228,6 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     deploy = replace(deploy, unchanged_since=planned.version)
     rows = (row for row in translation.mounts.rows if row.kind in (MountKind.DATA, MountKind.MERGE) and row.source)
     data_volumes = frozenset(row.name for row in rows)
-    stale_volumes = [v for v in deployed_mounts.locations if any(v.name in names for names in stale.values())]
     return ProjectPlan(
         summary,
         request,
@@ -238,7 +240,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         data_volumes,
         frozenset(kept),
         conflicts,
-        stale_volumes,
+        stale,
     )
 
 
@@ -321,23 +323,6 @@ def _restart_reasons(
         **{name: "it has failed" for name, state in states.items() if state.has_stopped},
         **{name: flag for name, flag in forced.items() if name in states},
     }
-
-
-def _stale_volumes(
-    deployed: DeployedStack, mounts: DeployedMounts, specs: Sequence[ServiceSpec]
-) -> dict[str, set[str]]:
-    """Return, for services that run, the volumes into which another service has since merged other files."""
-    active = {task.service_id for task in deployed.tasks.tasks if task.state is TaskState.RUNNING}
-    running = {
-        row.spec.name: row.spec for row in deployed.rows if row.service.id in active and not row.spec.mode.is_job
-    }
-    stale: dict[str, set[str]] = {}
-    for spec in specs:
-        if spec.name in running and deployed.states[spec.name].is_settled:
-            unchanged = merges_of(spec.task_template).items() & merges_of(running[spec.name].task_template).items()
-            if volumes := {key[0] for key, image in unchanged if mounts.merged.get(key, {image}) != {image}}:
-                stale[spec.name] = volumes
-    return stale
 
 
 def _build_summaries(

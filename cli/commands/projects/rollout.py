@@ -20,6 +20,7 @@ from pyswarm.cli.commands.following import continues_in_background
 from pyswarm.cli.commands.projects.failure_report import echo_last_output, service_states_text
 from pyswarm.cli.commands.projects.planning import ProjectPlan, UpOptions, read_stack
 from pyswarm.cli.commands.projects.seeds import drop_used_seeds
+from pyswarm.cli.commands.projects.stale_folders import restore_files
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import explaining_refusals
@@ -270,11 +271,18 @@ class Rollout:
             for change in changes
             if change.kind == "service" and change.action in ("created", "updated")
         ]
-        if (second := await self._wait(goals, None)) is not None:
+        second = await self._wait(goals, None) or await self._restore_files()
+        if second is not None:
             state = f"The previous version was restored, but {second.goal.name} fails in it too ({second.reason}):"
             return await self._failed(failure, state)
         state = f"All services of stack {self._stack} run their previous version. Their data was not changed back."
         return Outcome("undone", _error(failure, state), failure.goal.name)
+
+    async def _restore_files(self) -> Failure | None:
+        """A new step may have merged its files into a folder whose other services were not updated yet."""
+        stack = await read_stack(self._client, self._stack)
+        rows = await restore_files(self._client, self._stack, stack.rows, stack.tasks)
+        return await self._wait([self._goal_of(row.service.id, row.spec.name, stack.states) for row in rows], None)
 
     async def _failed(self, failure: Failure, heading: str) -> Outcome:
         stack = await read_stack(self._client, self._stack)

@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
-from pyswarm.cli.client.stack_volumes import list_stack_volumes, query_folder
+from pyswarm.cli.client.stack_volumes import list_stack_volumes
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 from pyswarm.cli.commands.following import run_and_follow
@@ -28,6 +28,7 @@ from pyswarm.cli.commands.projects.options import (
 from pyswarm.cli.commands.projects.planning import DeployedStack, ProjectPlan, UpOptions, plan_project, read_stack
 from pyswarm.cli.commands.projects.rollout import Rollout
 from pyswarm.cli.commands.projects.seeds import drop_used_seeds
+from pyswarm.cli.commands.projects.stale_folders import allow_earlier_files
 from pyswarm.cli.commands.projects.written_files import (
     Writes,
     confirm_discarding,
@@ -211,8 +212,7 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
             return _Questions(summary, plan.uploads, writes, undecided)
         await record_choices(client, summary.stack, plan.conflicts.files, local_wins)
         echo_warnings(plan.conflicts.without(local_wins).warnings())
-        for volume in plan.stale_volumes:
-            await query_folder(client, summary.stack, volume, forgets_order=True)
+        await allow_earlier_files(client, summary.stack, plan.stale_volumes)
         if not summary.has_changes and all(deployed.states[service.name].is_settled for service in summary.services):
             await drop_used_seeds(client, plan.deploy, plan.data_volumes)  # if an earlier `up` did not wait
             return await _finish(settings, client, plan, deployed, options, status="unchanged")

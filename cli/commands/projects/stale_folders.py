@@ -1,0 +1,52 @@
+"""Find and repair volumes that have other files than the services that run with them.
+
+That happens when another service that shares the folder has merged its own, and was then rolled back alone or removed.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.stack_volumes import StackVolume, query_folder
+from pyswarm.cli.projects.mounts import DeployedMounts, fetch_deployed
+from pyswarm.cli.records import ServiceRow, TaskList
+from pyswarm.common.specs.image_mounts import merges_of
+from pyswarm.proto.model.states import TaskState
+
+StaleVolumes = Mapping[str, Sequence[StackVolume]]
+"""By the name of a service."""
+
+
+def stale_volumes(rows: Sequence[ServiceRow], tasks: TaskList, mounts: DeployedMounts) -> StaleVolumes:
+    """Only services with a task that runs with their current files count: the others have yet to merge (pure)."""
+    revisions = (tasks.revisions.get(task.revision_id) for task in tasks.tasks if task.state is TaskState.RUNNING)
+    running = {revision.service_id: merges_of(revision.task_template) for revision in revisions if revision}
+    stale = {}
+    for row in rows:
+        merges = merges_of(row.spec.task_template)
+        names = {key[0] for key, image in merges.items() if mounts.merged.get(key, {image}) != {image}}
+        if names and running.get(row.service.id) == merges and not row.spec.mode.is_job:
+            stale[row.spec.name] = [volume for volume in mounts.locations if volume.name in names]
+    return stale
+
+
+async def allow_earlier_files(client: ControlClient, stack: str, stale: StaleVolumes) -> None:
+    """Let the next task that starts with each of these volumes merge its files. Raises SwarmError."""
+    for volume in {volume for volumes in stale.values() for volume in volumes}:
+        await query_folder(client, stack, volume, forgets_order=True)
+
+
+async def restore_files(
+    client: ControlClient, stack: str, rows: Sequence[ServiceRow], tasks: TaskList
+) -> list[ServiceRow]:
+    """Restart the services that have stale volumes, and return them. Raises SwarmError."""
+    if not any(merges_of(row.spec.task_template) for row in rows):
+        return []
+    stale = stale_volumes(rows, tasks, await fetch_deployed(client, stack))
+    await allow_earlier_files(client, stack, stale)
+    restarted = [row for row in rows if row.spec.name in stale]
+    for row in restarted:
+        template = replace(row.spec.task_template, force_update=row.spec.task_template.force_update + 1)
+        await client.update_service(row.service, replace(row.spec, task_template=template))
+    return restarted
