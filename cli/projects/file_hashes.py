@@ -7,6 +7,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 
@@ -14,6 +15,8 @@ from pyswarm.cli.atomic_file import open_atomic
 from pyswarm.cli.client.build import open_context_file
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.v1 import build_pb2 as pb
+
+T = TypeVar("T")
 
 _TIMESTAMP_RESOLUTION_SECONDS = 2.0
 """The coarsest of common file systems. A file that is younger could change again without a new modification time."""
@@ -26,7 +29,7 @@ _Cache = dict[bytes, tuple[int, int, int, bytes]]
 def add_hashes(directory: Path, entries: Sequence[pb.ContextEntry]) -> None:
     """Set `sha256` in the entries of regular files. Raises OSError."""
     cache_file = cache_directory() / "file-hashes" / hashlib.sha256(os.fsencode(directory)).hexdigest()[:32]
-    cache, has_changed = _read(cache_file), False
+    cache, has_changed = read_cache(cache_file, _Cache) or {}, False
     settled_ns = (SYSTEM_CLOCK.now() - _TIMESTAMP_RESOLUTION_SECONDS) * 1e9
     for entry in entries:
         if not stat.S_ISREG(entry.mode):
@@ -44,7 +47,7 @@ def add_hashes(directory: Path, entries: Sequence[pb.ContextEntry]) -> None:
         for path in unlisted:
             if not os.path.lexists(directory / os.fsdecode(path)):
                 del cache[path]
-        _write(cache_file, cache)
+        write_cache(cache_file, cache)
 
 
 def cache_directory() -> Path:
@@ -63,14 +66,15 @@ def _sha256(path: Path) -> bytes:
     return digest.digest()
 
 
-def _read(file: Path) -> _Cache:
+def read_cache(file: Path, content: type[T]) -> T | None:
+    """Return None if the file is missing or damaged: the caller then does the work again."""
     try:
-        return msgspec.msgpack.decode(file.read_bytes(), type=_Cache)
+        return msgspec.msgpack.decode(file.read_bytes(), type=content)
     except (OSError, msgspec.DecodeError):
-        return {}  # the files are hashed again
+        return None
 
 
-def _write(file: Path, cache: _Cache) -> None:
+def write_cache(file: Path, cache: object) -> None:
     # The cache only saves time, and a CI job may have no writable home directory.
     with suppress(OSError):
         if file.is_absolute():

@@ -25,6 +25,7 @@ from pyswarm.cli.projects.build_inputs import (
 )
 from pyswarm.cli.projects.builds import SERVICE, BuildSecret, ImageBuild, normalized_image
 from pyswarm.cli.projects.dockerfile_reads import named_registries
+from pyswarm.cli.projects.folder_increments import make_incremental, remember_build
 from pyswarm.cli.settings import Settings
 from pyswarm.common.dockerfile.urls import IMAGE, repository_of
 from pyswarm.common.entropy import SYSTEM_ENTROPY
@@ -42,7 +43,8 @@ class ImageStatus:
     """`reference` is the pinned cluster image that was built from the same inputs, or "" if it must be built.
 
     `bases` maps the Dockerfile's image names and named contexts to an address, or to `service:` and a build's name.
-    `inputs_digest` is provisional while such a build is missing.
+    `inputs_digest` is provisional while such a build is missing. `folder` has the files of a mounted folder's image,
+    and `stored` the cluster's images of this name, by the digest of their inputs.
     """
 
     recipe: Recipe
@@ -50,7 +52,8 @@ class ImageStatus:
     inputs_digest: str
     reference: str
     is_forced: bool = False
-    manifest: bytes = b""
+    folder: Inputs | None = None
+    stored: Mapping[str, str] = dataclasses.field(default_factory=dict)
 
     @property
     def build(self) -> ImageBuild:
@@ -99,7 +102,9 @@ def match_images(
                 digest = read_inputs(recipe, addresses, whole_context=True).digest
         is_forced = build.always_builds or (rebuild and not _only_copies_files(recipe))
         reference = "" if is_forced else candidates.get(digest, "")
-        statuses[name] = ImageStatus(recipe, bases[name], digest, reference, is_forced, inputs.manifest)
+        statuses[name] = ImageStatus(
+            recipe, bases[name], digest, reference, is_forced, inputs if build.folder else None, candidates
+        )
     return statuses
 
 
@@ -169,12 +174,17 @@ async def build_images(
             continue
         addresses = _addresses(status.bases, references)
         with _errors_located(status.build):
-            # The files are read again, because they may have changed while the user looked at the plan.
-            inputs = read_inputs(status.recipe, addresses)
+            # The files may have changed during earlier builds. A folder's must be those whose conflicts were checked.
+            inputs = status.folder or read_inputs(status.recipe, addresses)
             build = amend(status.build)
             request = build_request(dataclasses.replace(status.recipe, build=build), addresses, inputs)
             request.pull, request.no_cache = pull or status.build.pull, no_cache or status.build.no_cache
             request.pull_if_possible = status.is_forced
+            if status.folder is not None:
+                inputs, layers = make_incremental(name, request, inputs, status.stored)
+                references[name] = await _build(builder, build, request, inputs, progress)
+                remember_build(name, inputs, layers)
+                continue
             try:
                 references[name] = await _build(builder, build, request, inputs, progress)
             except UnexpectedRead:

@@ -31,7 +31,7 @@ def translate_project(project: Project, deployed: DeployedMounts, *, start_empty
     Raises InvalidStackFile, InvalidArgument, OSError.
     """
     project, builds = with_builds(project)
-    mounts = plan_mounts(project, inspect_sources(project, deployed.mergeable), deployed, start_empty=start_empty)
+    mounts = plan_mounts(project, inspect_sources(project, deployed), deployed, start_empty=start_empty)
     stack = parse_project(with_compose_networking(with_volume_labels(mounts.project)))
     return Translation(replace(stack, services=with_volume_images(stack.services, mounts)), builds, mounts)
 

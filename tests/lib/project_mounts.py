@@ -22,9 +22,7 @@ from pyswarm.proto.model.states import MountType
 class Planned:
     def __init__(self, folder: Path, deployed: DeployedMounts, *, start_empty: bool) -> None:
         project = load_project(ProjectOptions(files=(str(folder / "compose.yaml"),)))
-        self.plan = plan_mounts(
-            project, inspect_sources(project, deployed.mergeable), deployed, start_empty=start_empty
-        )
+        self.plan = plan_mounts(project, inspect_sources(project, deployed), deployed, start_empty=start_empty)
         stack = parse_project(self.plan.project)
         self.stack = replace(stack, services=with_volume_images(stack.services, self.plan))
         self.mounts = {

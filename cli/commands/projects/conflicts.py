@@ -86,10 +86,10 @@ async def find_conflicts(
 
     await asyncio.gather(
         *(
-            check(volume, subpath, merge.source, builds[merge.image].manifest)
+            check(volume, subpath, merge.source, folder.manifest)
             for (name, subpath), merge in plan.merges.items()
-            if merge.image in builds
-            and set(deployed.merged.get((name, subpath), ())) != {builds[merge.image].reference}
+            if merge.image in builds and (folder := builds[merge.image].folder) is not None
+            if set(deployed.merged.get((name, subpath), ())) != {builds[merge.image].reference}
             for volume in deployed.locations
             if volume.name == name
         )

@@ -132,7 +132,7 @@ def _storage_directories(source: Source) -> Iterator[str]:
                 break
             if names.is_storage_directory(name):
                 by_directory.setdefault("/".join(parts[:depth]), []).append(entry)
-    has_programs = any(names.is_program(entry.path) for entry in source.entries)
+    has_programs = bool(by_directory) and any(names.is_program(entry.path) for entry in source.entries)
     for directory, entries in by_directory.items():
         files = [e for e in entries if is_content(e) and not e.is_ignored and not names.is_readme(e.path)]
         is_maintained = any(entry.is_tracked or names.is_program(entry.path) for entry in files)

@@ -47,8 +47,8 @@ class Source(Struct, frozen=True, kw_only=True):
     """`path` is as `ProjectPaths.normalize` returns it, and `location` is the real path.
 
     `expected_data` are directories that do not exist in it, but that its own `.gitignore` foresees. `digest` covers the
-    files that the project's author maintains, and is "" if there are none. If the source is missing,
-    `similar_path` may name a directory that was meant instead. `owner` and `mode` are those of the source itself.
+    files that the project's author maintains, and is "" if there are none or no volume needs it. If the source is
+    missing, `similar_path` may name a directory that was meant instead. `owner` and `mode` are the source's own.
     """
 
     path: str

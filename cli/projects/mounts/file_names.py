@@ -1,6 +1,7 @@
 """What the name of a file or directory suggests about its content. `classification.py` weighs these hints."""
 
 import re
+from functools import lru_cache
 from typing import Final
 
 
@@ -143,6 +144,7 @@ def is_named_data(path: str) -> bool:
     return bool(words) and words[-1].endswith(("data", "datadir")) and words[-1] not in ("testdata", "metadata")
 
 
+@lru_cache(maxsize=1024)
 def is_storage_directory(path: str) -> bool:
     """Whether a directory inside a source tree is named like one in which the program stores data."""
     return is_named_data(path) or name_of(path) in _STORAGE_DIRECTORIES

@@ -4,7 +4,7 @@ import hashlib
 import os
 import stat
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -17,9 +17,9 @@ from pyswarm.cli.projects.mounts.classification import embedded_data
 from pyswarm.cli.projects.mounts.contents import BYTES_MAX, FILES_MAX, Entry, FileType, Source, Sources, is_content
 from pyswarm.cli.projects.mounts.declarations import read_declarations
 from pyswarm.cli.projects.mounts.git_status import GitStatus, IgnoreState
-from pyswarm.cli.projects.mounts.model import MountKind
+from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind
 from pyswarm.cli.projects.mounts.paths import ProjectPaths
-from pyswarm.cli.projects.mounts.volume_names import path_of_volume
+from pyswarm.cli.projects.mounts.volume_names import is_data_volume_name, path_of_volume
 
 _EXPECTED_DATA = ("data", "uploads")
 _SQLITE_MAGIC = b"SQLite format 3\0"
@@ -28,10 +28,10 @@ _HASHED_BYTES_MAX = 4 * 1024**2
 """Beyond this, a source's digest covers only names and sizes. It serves for a warning, and every `up` computes it."""
 
 
-def inspect_sources(project: Project, volumes: Iterable[str] = ()) -> Sources:
+def inspect_sources(project: Project, deployed: DeployedMounts) -> Sources:
     """Take a snapshot of the local paths that the project mounts. Raises InvalidStackFile.
 
-    The paths of these merged `volumes` are included, if they lie inside a mounted one.
+    The paths of merged volumes are included, if they lie inside a mounted one.
     """
     directory = Path(os.path.realpath(project.directory))
     candidates = (project.directory, str(directory), project.environment.get("PWD", ""))
@@ -44,14 +44,19 @@ def inspect_sources(project: Project, volumes: Iterable[str] = ()) -> Sources:
     declarations, git = read_declarations(project, paths), GitStatus(directory)
     writable = {mount.path for mount in declarations.mounts if mount.is_writable}
     pending = [*(mount.path for mount in declarations.mounts if mount.path), *declarations.overrides]
-    deployed = [found[0] for name in volumes if (found := path_of_volume(project.name, name))]
-    pending += [path for path in deployed if any(paths.below(path, mounted) for mounted in pending)]
+    volumes = deployed.volumes | {mount.source for mount in deployed.mounts}
+    has_unmerged = any(is_data_volume_name(project.name, name) for name in volumes - deployed.mergeable)
+    needs_digests = has_unmerged or MountKind.DATA in declarations.overrides.values()
+    merged = [volume[0] for name in deployed.mergeable if (volume := path_of_volume(project.name, name))]
+    pending += [path for path in merged if any(paths.below(path, mounted) for mounted in pending)]
     sources: dict[str, Source] = {}
     while pending:
         path = pending.pop()
         if path in sources or declarations.overrides.get(path) is MountKind.HOST:
             continue
         sources[path] = _inspect(path, Path(paths.absolute(path)), git)
+        if needs_digests or sources[path].type is FileType.FILE:
+            sources[path] = replace(sources[path], digest=_digest(sources[path]))
         if path in writable:
             pending += (paths.join(path, relative) for relative in embedded_data(sources[path]))
     status = directory.stat()
@@ -94,7 +99,7 @@ def _inspect(path: str, location: Path, git: GitStatus) -> Source:
         entry = _file_entry("", real.as_posix(), status, is_tracked=real.as_posix() in tracked, is_ignored=is_ignored)
         is_database = entry.is_database or _read(real, len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
         source = replace(source, entries=(replace(entry, is_database=is_database),))
-    return replace(source, digest=_digest(source))
+    return source
 
 
 def _similar_path(path: str, location: Path) -> str:

@@ -1,0 +1,57 @@
+"""A large folder's image is built on its predecessor only where that gives the files of its manifest."""
+
+import pytest
+from lib.project_mounts import Folder
+
+from pyswarm.cli.projects import folder_increments
+from pyswarm.cli.projects.build_inputs import read_inputs, read_recipe
+from pyswarm.cli.projects.images import build_request
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(folder_increments, "FILES_MIN", 3)
+    folder = Folder(tmp_path / "shop")
+    folder.write({"src/a/one.py": "1", "src/a/two.py": "1", "src/b/three.py": "1"})
+    (folder.path / "src/link").symlink_to("a")
+    return folder
+
+
+def build(folder, stored):
+    """Return the image that a build starts from and the paths that it copies, and add its result to `stored`."""
+    recipe = read_recipe(folder.plan(web=["./src:/src"]).build("web:/src"))
+    inputs = read_inputs(recipe, {})
+    request = build_request(recipe, {}, inputs)
+    inputs, layers = folder_increments.make_incremental("files", request, inputs, stored)
+    folder_increments.remember_build("files", inputs, layers)
+    stored[inputs.digest] = f"image{len(stored)}"
+    bases = [context.address for context in request.named_contexts.values()]
+    return bases, [entry.path.decode() for entry in inputs.directories[""].listing(())]
+
+
+def test_an_edit_copies_only_its_file_until_the_image_has_too_many_layers(folder, monkeypatch):
+    monkeypatch.setattr(folder_increments, "LAYERS_MAX", 2)
+    stored = {}
+    assert not build(folder, stored)[0]
+    folder.write({"src/a/two.py": "edited"})
+    assert build(folder, stored) == (["docker-image://image0"], ["a", "a/two.py", ".pyswarm-manifest"])
+    folder.write({"src/a/two.py": "again"})
+    assert not build(folder, stored)[0]
+
+
+@pytest.mark.parametrize("change", ["deleted file", "other link", "image is gone"])
+def test_the_whole_folder_is_built_where_a_layer_would_not_do(folder, change):
+    stored = {}
+    build(folder, stored)
+    folder.write({"src/a/two.py": "edited"})
+    if change == "deleted file":
+        (folder.path / "src/a/one.py").unlink()
+    elif change == "other link":
+        (folder.path / "src/link").unlink()
+        (folder.path / "src/link").symlink_to("b")
+    else:
+        stored.clear()
+    bases, paths = build(folder, stored)
+    assert not bases
+    assert "b/three.py" in paths
