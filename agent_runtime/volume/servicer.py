@@ -52,7 +52,7 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
         await self._merger.merge(request.container_id, request.since)
         return runtime_pb2.MergeFoldersResponse()
 
-    async def InspectFolder(self, request: runtime_pb2.FolderQuery, _context: Any) -> runtime_pb2.FolderStatus:
+    async def QueryFolder(self, request: runtime_pb2.FolderQuery, _context: Any) -> runtime_pb2.FolderStatus:
         return await self._merger.inspect(request)
 
     def ExportVolume(self, request: pb.ExportVolumeRequest, _context: Any) -> AsyncIterator[pb.VolumeChunk]:

@@ -115,7 +115,9 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
         str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_image", label="merged folders")
     ] = ""
     """The pinned image whose files the node merges into the `local` volume, at `subpath`, before a task starts."""
-    merge_path: Annotated[str, SpecField(OPERATOR, since=5, guarded=False)] = ""
+    merge_path: Annotated[
+        str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_path", guarded=False)
+    ] = ""
     """The absolute path of the files in a `merge_image` without a manifest: that of a former writable image mount.
 
     The volume also gets what the replica's last task has written in that mount.

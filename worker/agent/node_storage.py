@@ -31,7 +31,7 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     if operation.remove_volume:
         return (await _remove_volume(stub, operation)).SerializeToString()
     if operation.HasField("folder"):
-        status = await volume_jobs_pb2_grpc.VolumeDataStub(runtime).InspectFolder(operation.folder)
+        status = await volume_jobs_pb2_grpc.VolumeDataStub(runtime).QueryFolder(operation.folder)
         return pb.NodeStorageAnswer(folder=status).SerializeToString()
     if operation.image:
         config = await stub.GetImageConfig(runtime_pb2.GetImageConfigRequest(reference=operation.image))

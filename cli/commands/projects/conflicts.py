@@ -104,7 +104,7 @@ def ask_about(conflicts: Sequence[Conflict]) -> dict[str, bool]:
             f"both you and a program have changed {_names(conflicts)}",
             remedy="Nothing was deployed. Add --prefer-local to deploy yours, in which case the node keeps a copy of "
             "the program's, or --prefer-cluster to leave the program's in place. The choice is remembered for each "
-            "file. `pyswarm compose cp SERVICE:PATH .` fetches the program's version.",
+            "file. To compare them first: `pyswarm compose cp SERVICE:PATH NEW_NAME`.",
         )
     echo_stderr("The version that you do not choose is kept, and the choice is remembered for that file.")
     names = list(dict.fromkeys(conflict.name for conflict in conflicts))

@@ -30,7 +30,7 @@ def data_volume_name(stack: str, path: str, *, is_file: bool) -> str:
 
 
 def is_data_volume_name(stack: str, name: str) -> bool:
-    return re.fullmatch(rf"{re.escape(stack)}_(dir|file)([.-].*)?", name) is not None
+    return name.startswith(f"{stack}_") and re.split(r"[.-]", name[len(stack) + 1 :])[0] in ("dir", "file")
 
 
 def path_of_volume(stack: str, name: str) -> tuple[str, bool] | None:
