@@ -17,6 +17,7 @@ EXAMPLES: Mapping[str, str] = {
     "up": "pyswarm up --name review-12",
     "down": "pyswarm down --name review-12 --volumes --rmi local",
     "compose up": "pyswarm compose up -d web",
+    "compose run": "pyswarm compose run --rm web python manage.py migrate",
     "compose down": "pyswarm compose down --volumes",
     "compose ps": "pyswarm compose ps --status running --services",
     "compose ls": "pyswarm compose ls --all",

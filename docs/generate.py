@@ -119,6 +119,7 @@ _SECTIONS: Mapping[str, v.KnownKeys] = {
     "….logging": v.LOGGING,
     "….credential_spec": v.CREDENTIAL_SPEC,
     "….ulimits.NAME": v.ULIMIT,
+    "….post_start": v.POST_START,
     "….pre_stop": v.PRE_STOP,
     "….devices": v.DEVICE,
     "….gpus, ….deploy.resources.reservations.devices": v.DEVICE_REQUEST,

@@ -162,6 +162,7 @@ class NativeMember:
             paths.certificates,
             runtime=runtime.channel,
             allows_privileged=declared.allowance.privileged,
+            client_attached=self._agent.client_attached,
             builds=BuildSupport(paths.worker_socket, self._layers.fetch_base_image),
         )
         self._member: ClusterMember = ClusterMember(

@@ -21,6 +21,7 @@ from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRe
 from pyswarm.agent_runtime.container.spawner.client import StartBarrierHandle
 from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
 from pyswarm.common.clock import Clock
+from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 @dataclass
@@ -78,6 +79,8 @@ class Entry:
         """This run has been sent its stop signal."""
         self.unpause_count = 0
         """Counts unpauses, so that code that has frozen the container can detect an unpause in the meantime."""
+        self.single_execs: dict[str, asyncio.Task[tuple[bytes, pb.ExecEnd]]] = {}
+        """The execs that must run only once, by their ids."""
         self._output: Pump | None = None
         self._serialized_cache: tuple[ContainerRecord, bytes] | None = None
         self.terminal_recovery: asyncio.Task[None] | None = None

@@ -128,7 +128,8 @@ class ControlClient:
 
     # -- services and tasks
 
-    async def services(self, names: Sequence[str] = (), *, stack: str = "") -> list[ServiceRow]:
+    async def services(self, names: Sequence[str] = (), *, stack: str = "", one_offs: bool = False) -> list[ServiceRow]:
+        """A stack's jobs of `compose run` are left out, unless `one_offs` is set: they are no part of its file."""
         for name in names:
             require_name(name, "service")
         request = pb.ListServicesRequest(ids=names, stack=stack)
@@ -138,6 +139,7 @@ class ControlClient:
         return [
             row_with_status(decode(row, Service), statuses.get(row.id, unknown), assessed_at=response.assessed_at)
             for row in response.services
+            if one_offs or not stack or not row.spec.task_template.HasField("one_off")
         ]
 
     async def service(self, name: str) -> Service:

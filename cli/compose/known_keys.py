@@ -57,7 +57,7 @@ _TASK_KEYS = frozenset(
     {"hostname", "domainname", "dns", "dns_opt", "dns_search", "extra_hosts", "sysctls", "shm_size", "logging"}
     | {"networks", "network_mode", "links", "ports", "stop_grace_period", "drain_delay", "restart", "depends_on"}
     | {"deploy", "fs_group", "main_container", "pre_start", "sidecars", "isolation", "credential_spec"}
-    | {"platform", "scale"}
+    | {"platform", "scale", "post_start"}
 )
 
 SERVICE = KnownKeys(
@@ -82,7 +82,6 @@ SERVICE = KnownKeys(
         "label_file": "Write the labels into the file, under labels.",
         "models": _MODELS_REMEDY,
         "no_new_privileges": "Use security_opt: [no-new-privileges:true].",
-        "post_start": "Run it at the start of the service's command.",
         "profiles": "Put such services into a separate file: -c A -c B.",
         "provider": "Only container services are supported.",
         "pull_policy": "Remove it: a deploy looks up the tag, and a node pulls the image that it lacks.",
@@ -110,6 +109,7 @@ SIDECAR = KnownKeys(
     refused={
         **{key: remedy.replace("deploy.resources", "resources") for key, remedy in SERVICE.refused.items()},
         **dict.fromkeys(_TASK_KEYS, "Set it on the service: it applies to all containers of a task."),
+        "post_start": "Only a task's main container has such hooks. Run it at the start of this container's command.",
         "deploy": "Set it on the service. For this container's limits and reservations, use resources.",
     },
     harmless=SERVICE.harmless,
@@ -139,6 +139,8 @@ ENV_FILE = KnownKeys(frozenset({"path", "required", "format"}))
 LOGGING = KnownKeys(frozenset({"driver", "options"}))
 
 ULIMIT = KnownKeys(frozenset({"soft", "hard"}))
+
+POST_START = KnownKeys(frozenset({"command", "user", "privileged", "working_dir", "environment"}))
 
 PRE_STOP = KnownKeys(
     frozenset({"command"}),

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.compose.containers.companions import companions_of
 from pyswarm.cli.compose.containers.container import ContainerContext, container_of, labels_of
+from pyswarm.cli.compose.containers.health import post_start_of
 from pyswarm.cli.compose.containers.host_settings import hosts_of, string_or_list, sysctls_of
 from pyswarm.cli.compose.containers.label_placeholders import expand_label_placeholders
 from pyswarm.cli.compose.dependencies import dependencies_of
@@ -74,6 +75,7 @@ def _main_container(service: Section, context: StackContext, warnings: Warnings)
     """Return the service's container, with the settings that apply to the whole task."""
     return replace(
         container_of(service, service.section("deploy").section("resources"), context, warnings),
+        post_start=tuple(post_start_of(service, context.environment, warnings)),
         hostname=service.text("hostname"),
         stop_grace_period_seconds=service.duration("stop_grace_period", ContainerSpec().stop_grace_period_seconds),
         drain_delay_seconds=service.duration("drain_delay"),

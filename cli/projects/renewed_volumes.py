@@ -12,10 +12,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.projects.mounts.model import DeployedMounts, MountRow
-from pyswarm.cli.projects.mounts.volume_names import SLOT
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
 
-_NAME: Final = re.compile(rf"(.*-[0-9a-f]{{8}})(?:\.([0-9]{{1,9}}))?(-[0-9]+|-{re.escape(SLOT)}|)$")
+_NAME: Final = re.compile(r"(.*-[0-9a-f]{8})(?:\.([0-9]{1,9}))?(-[0-9]+|-\{\{\.Task\.Slot\}\}|)$")
 
 
 class Generations(Struct, frozen=True):

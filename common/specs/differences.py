@@ -39,9 +39,15 @@ def hide_values(container: ContainerSpec, placeholder: str) -> ContainerSpec:
     def mask_headers(probe: HealthConfig) -> HealthConfig:
         return replace(probe, headers=tuple(f"{name}: {placeholder}" for name, _ in _pairs(probe.headers, ":")))
 
-    env = tuple(f"{entry.partition('=')[0]}={placeholder}" if "=" in entry else entry for entry in container.env)
+    def mask_variables(env: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(f"{entry.partition('=')[0]}={placeholder}" if "=" in entry else entry for entry in env)
+
     return replace(
-        container, env=env, healthcheck=mask_headers(container.healthcheck), readiness=mask_headers(container.readiness)
+        container,
+        env=mask_variables(container.env),
+        post_start=tuple(replace(hook, env=mask_variables(hook.env)) for hook in container.post_start),
+        healthcheck=mask_headers(container.healthcheck),
+        readiness=mask_headers(container.readiness),
     )
 
 
@@ -55,6 +61,8 @@ def _differences(path: str, old: Any, new: Any) -> Iterator[str]:
         separator = "=" if path.endswith(".env") else ":"
         lines = list(_keys(path, dict(_pairs(old, separator)), dict(_pairs(new, separator)), hide_values=True))
         yield from lines or [f"{path}: order changed"]
+    elif path.endswith(".post_start"):
+        yield f"{path}: changed"  # the hooks have variables, whose values are not shown
     elif path.endswith(".companions"):
         yield from _companions(path, old, new)
     elif path.endswith(".routes"):

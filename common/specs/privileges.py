@@ -44,7 +44,9 @@ def task_privileges(task: TaskSpec) -> tuple[Privilege, ...]:
 
 
 def privileges_of(container: ContainerSpec) -> tuple[Privilege, ...]:
-    is_plain = container.confinement is None and container.tuning is None and not container.mounts
+    is_plain = (
+        container.confinement is None and container.tuning is None and not (container.mounts or container.post_start)
+    )
     if is_plain and not (container.capability_add or container.new_privileges or container.domainname):
         return ()
     return tuple(dict.fromkeys(_privileges(container)))
@@ -116,6 +118,8 @@ def _privileges(container: ContainerSpec) -> Iterator[Privilege]:
     for name in container.capability_add:
         if (capability := name.upper().removeprefix("CAP_")) not in DEFAULT_CAPABILITIES:
             yield Privilege("capabilities", capability)
+    if any(hook.privileged for hook in container.post_start):
+        yield Privilege("privileged")
     if container.new_privileges:
         yield Privilege("new_privileges")
     if container.domainname or any(map(_has_new_fields, container.mounts)):

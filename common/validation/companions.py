@@ -60,6 +60,8 @@ def _container_problems(companion: Companion, main: ContainerSpec) -> Iterator[P
     if spec.tuning is not None:
         yield from tuning_problems(spec.tuning, companion.resources.limits)
     yield from _shared_setting_problems(spec, main)
+    if spec.post_start:
+        yield Problem("only the main container can have post-start hooks", "Run them at the start of its command.")
     if companion.kind is CompanionKind.INIT:
         for what, is_set in (
             ("a health check", spec.healthcheck not in _NO_CHECKS),

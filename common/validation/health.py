@@ -26,6 +26,13 @@ def health_problems(spec: ContainerSpec) -> Iterator[Problem]:
     yield from negative_problems("drain delay", spec.drain_delay_seconds)
     if any("\0" in word for word in spec.pre_stop):
         yield Problem("the pre-stop hook contains a NUL character", "Remove the NUL character.")
+    for hook in spec.post_start:
+        if not hook.command:
+            yield Problem("a post-start hook has no command", "Add the command to run.")
+        if any("\0" in text for text in (*hook.command, *hook.env, hook.dir, hook.user)):
+            yield Problem("a post-start hook contains a NUL character", "Remove the NUL character.")
+        if hook.dir and not hook.dir.startswith("/"):
+            yield Problem(f"a post-start hook has the relative working directory {hook.dir!r}", "Start it with /.")
 
 
 def _check_problems(what: str, config: HealthConfig) -> Iterator[Problem]:

@@ -45,6 +45,7 @@ from pyswarm.proto.model.spec import (
     MoveConfig,
     NodeSpec,
     Placement,
+    ReplicatedJob,
     RestartPolicy,
     ServiceMode,
     ServiceSpec,
@@ -203,6 +204,8 @@ def _mode_problems(mode: ServiceMode) -> Iterator[Problem]:
 
 def _job_problems(spec: ServiceSpec) -> Iterator[Problem]:
     """Reject update settings: a changed job is run again, not updated (SwarmKit controlapi/service.go)."""
+    if spec.task_template.one_off is not None and (spec.mode.replicated_job != ReplicatedJob() or spec.schedule):
+        yield Problem("a one-off job has one task and no schedule", "Set the mode to replicated-job, with one replica.")
     if not spec.mode.is_job:
         return
     # The progress deadline is allowed, because it also limits how long the CLI waits for a job.

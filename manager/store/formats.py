@@ -123,6 +123,7 @@ value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/m
 _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "Cluster.floating_address": "a floating address",
     "ClusterVolume.snapshot_attempted_at": "the option snapshot-schedule",
+    "ContainerSpec.post_start": "a post_start hook",
     "EndpointSpec.routes": "a route",
     "FailureAction.RETRY": "the failure action retry, which Kubernetes workloads use,",
     "Mount.exclusive": "an exclusive mount",
@@ -144,6 +145,7 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "ServiceSpec.stable_slots": "stable_slots, which every StatefulSet uses,",
     "ServiceSpec.time_limit_seconds": "a job's time limit",
     "Stack.replaced_payloads": "changing the content of a stack's secret or config in a deploy",
+    "TaskSpec.one_off": "`compose run`",
 }
 """User-facing descriptions of the names in SINCE that no more specific check rejects first."""
 

@@ -68,6 +68,7 @@ class ReasonCode(StrEnum):
     CHECK_FAILS = "check-fails", "its {kind} check fails: {output}"
     NOT_READY = "not-ready", "not ready: {output}"
     UNHEALTHY = "unhealthy", "task: unhealthy container: {output}"
+    HOOK_FAILED = "hook-failed", "post_start hook {hook} {outcome}; its output: {output}"
     IMAGE_FALLBACK = "image-fallback", "started; on its image's way here: {remark}"
     SUBNET_OVERLAP = (  # only quoted, in errors and in a node's network problems
         "subnet-overlap",

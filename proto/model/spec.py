@@ -221,6 +221,16 @@ HOST_GATEWAY = "host-gateway"
 ISOLATION_MODES = ("process", "hyperv")
 
 
+class Hook(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A command that is executed in a running container. `env` adds to the container's; the others replace its own."""
+
+    command: Ordinary[tuple[str, ...]] = ()
+    env: Ordinary[tuple[str, ...]] = ()
+    dir: Ordinary[str] = ""
+    user: Ordinary[str] = ""
+    privileged: Annotated[bool, SpecField(AdminOnly("a privileged hook gives access to the node"))] = False
+
+
 class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     image: Ordinary[str] = ""
     command: Ordinary[tuple[str, ...]] = ()
@@ -284,6 +294,8 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
         ),
     ] = ""
     """For Windows containers: the location of the gMSA credential spec on the node, "file:NAME" or "registry:NAME"."""
+    post_start: Annotated[tuple[Hook, ...], SpecField(OPERATOR, since=5, agent="post-start-hooks")] = ()
+    """For a task's main container: run in this order after its start. The task runs once all have succeeded."""
 
 
 SWITCHES: Final = {name: field.switch for name, field in declarations(ContainerSpec).items() if field.switch}
@@ -369,6 +381,18 @@ class Companion(Struct, frozen=True, omit_defaults=True, gc=False):
     """The next container waits for this sidecar's health check."""
 
 
+class OneOff(Struct, frozen=True, omit_defaults=True, gc=False):
+    """Marks a job that `compose run` has made from `service`. It runs at most once, and is then removed.
+
+    It belongs to its stack, but to none of the stack's deployments. If it `is_attached`, it starts when a client has
+    attached, and is stopped when that client has gone.
+    """
+
+    service: Ordinary[str] = ""
+    is_attached: Ordinary[bool] = False
+    auto_remove: Ordinary[bool] = False
+
+
 class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     container_spec: Ordinary[ContainerSpec] = ContainerSpec()
     resources: Ordinary[ResourceRequirements] = ResourceRequirements()
@@ -386,6 +410,7 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """A name for the main container among its companions."""
     fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="fs_group")] = ""
     """The id of a group that all containers join and that may write the volumes. A string, to tell 0 from unset."""
+    one_off: Annotated[OneOff | None, SpecField(OPERATOR, since=5, agent="one-off-tasks")] = None
 
 
 def containers_of(task: TaskSpec) -> tuple[ContainerSpec, ...]:

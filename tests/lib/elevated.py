@@ -9,6 +9,7 @@ from pyswarm.proto.model.confinement import CDI, Confinement, Device, DeviceRequ
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.spec import (
     EndpointSpec,
+    Hook,
     LogDriver,
     Mount,
     Placement,
@@ -85,6 +86,7 @@ ELEVATED: Mapping[str, Edit] = {
     "VolumeSpec.labels": volume(volume=VolumeSpec(labels={"pyswarm.task": "x"})),
     "Ulimit.name": container(ulimits=(Ulimit("rtprio", 99, 99),)),
     "Ulimit.name/nice": container(ulimits=(Ulimit("nice", 0, -1),)),
+    "Hook.privileged": container(post_start=(Hook(("true",), privileged=True),)),
     "Confinement.privileged": _confinement(privileged=True),
     "Confinement.device_rules": _confinement(device_rules=("b 8:* rmw",)),
     "Confinement.pid_namespace": _confinement(pid_namespace="host"),

@@ -6,6 +6,7 @@ therefore keep running whether or not a manager is reachable.
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from weakref import WeakValueDictionary
 
 from pyswarm.common.clock import Clock
@@ -258,6 +259,11 @@ class Agent:
     def task_spec(self, task_id: str) -> TaskSpec | None:
         controller = self._controllers.get(task_id)
         return None if controller is None else controller.spec
+
+    def client_attached(self, task_id: str) -> AbstractContextManager[None]:
+        """Count a client of the task's main container for as long as the block runs."""
+        controller = self._controllers.get(task_id)
+        return nullcontext() if controller is None or controller.client is None else controller.client.attached()
 
     def has_ended(self, task_id: str) -> bool:
         controller = self._controllers.get(task_id)

@@ -80,8 +80,11 @@ class RuntimeClient:
         request = pb.RemoveContainerRequest(id=container_id, force=force)
         await self.stub.RemoveContainer(request, timeout=STOP_MARGIN_SECONDS)
 
-    async def execute(self, container_id: str, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
+    async def execute(
+        self, container_id: str, args: Sequence[str], *, timeout_seconds: float, options: pb.ExecConfig | None = None
+    ) -> ExecResult:
         config = pb.ExecConfig(container=container_id, args=args, timeout_seconds=timeout_seconds)
+        config.MergeFrom(options or pb.ExecConfig())
         captured = b""
         async for message in self.stub.ExecContainer(
             iter([pb.ExecInput(start=config)]), timeout=timeout_seconds + EXEC_MARGIN_SECONDS

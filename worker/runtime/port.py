@@ -48,10 +48,13 @@ class RuntimePort(Protocol):
 
     async def remove(self, container_id: str, *, force: bool = False) -> None: ...
 
-    async def execute(self, container_id: str, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
+    async def execute(
+        self, container_id: str, args: Sequence[str], *, timeout_seconds: float, options: pb.ExecConfig | None = None
+    ) -> ExecResult:
         """Run a program in a running container. It is killed after `timeout_seconds`, even if the caller has exited.
 
         A runtime that cannot kill it reports a timeout, and does not start it again while it is still running.
+        `options` has further settings, which only the native runtime supports.
 
         Raises SwarmError when the container cannot be joined. A missing program is reported as an exit code (126, 127).
         """

@@ -42,6 +42,7 @@ def _problems(spec: StandaloneSpec) -> Iterator[Problem]:
         ("secrets", container.secrets),
         ("configs", container.configs),
         ("readiness checks", container.readiness != HealthConfig()),
+        ("post-start hooks", container.post_start),
         ("pre-stop hooks", container.pre_stop),
         ("drain delays", container.drain_delay_seconds),
         ("generic resources", spec.limits.generic),

@@ -23,6 +23,7 @@ class RestartableAttachment:
         self._clients = entry.attached_clients
         self._subscription = self._clients.subscribe()
         self._has_stdin = config.stdin
+        self._keeps_stdin = config.keeps_stdin
         self._stdin: int | None = None
         self._resize(config.size)
         self._attached_at = events.emit("attach", entry.record)
@@ -56,7 +57,8 @@ class RestartableAttachment:
                     await write_all(stdin, message.data)
                 elif kind == "signal":
                     await self._kill(self._entry.record.id, message.signal)
-        self._end_input()
+        if not self._keeps_stdin:
+            self._end_input()
 
     def _input(self) -> int | None:
         if not self._has_stdin:
@@ -78,7 +80,8 @@ class RestartableAttachment:
 
     def close(self) -> None:
         self._clients.unsubscribe(self._subscription)
-        self._end_input()
+        if not self._keeps_stdin:
+            self._end_input()
         if self._stdin is not None:
             os.close(self._stdin)
             self._stdin = None

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 
 import grpc
 
@@ -23,6 +24,8 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 log = get_logger(__name__)
 
+_KEPT_OUTPUT_BYTES = 500
+
 
 class ProcessCalls:
     """`tasks` owns the exec sessions and the tasks that forward a client's input."""
@@ -39,10 +42,36 @@ class ProcessCalls:
         self._execs = ExecLauncher(preparer, spawner, inventory.open_for_exec, SYSTEM_ENTROPY)
         self._stopping = stopping
         self._tasks = tasks
-        self._sessions: set[asyncio.Task[None]] = set()
+        self._sessions: set[asyncio.Task[object]] = set()
 
     async def execute(self, inputs: AsyncIterator[pb.ExecInput]) -> AsyncGenerator[pb.ExecOutput]:
         config = (await anext(inputs, pb.ExecInput())).start
+        async with aclosing(self._execute_once(config) if config.once else self._execute(config, inputs)) as outputs:
+            async for output in outputs:
+                yield output
+
+    async def _execute_once(self, config: pb.ExecConfig) -> AsyncGenerator[pb.ExecOutput]:
+        execs = self._inventory.entry(config.container).single_execs
+        if config.id not in execs:
+            execs[config.id] = task = self._tasks.create_task(self._result_of(config))
+            self._sessions.add(task)
+            task.add_done_callback(self._sessions.discard)
+        tail, end = await asyncio.shield(execs[config.id])
+        yield pb.ExecOutput(stdout=tail)
+        yield pb.ExecOutput(end=end)
+
+    async def _result_of(self, config: pb.ExecConfig) -> tuple[bytes, pb.ExecEnd]:
+        tail, output = b"", pb.ExecOutput()
+        try:
+            async for output in self._execute(config, None):
+                tail = (tail + output.stdout + output.stderr)[-_KEPT_OUTPUT_BYTES:]
+        except (SwarmError, OSError) as error:
+            return tail, pb.ExecEnd(exit_code=LOST_EXIT_CODE, error=str(error))
+        return tail, output.end
+
+    async def _execute(
+        self, config: pb.ExecConfig, inputs: AsyncIterator[pb.ExecInput] | None
+    ) -> AsyncGenerator[pb.ExecOutput]:
         record = self._inventory.record(config.container)
         streams = ExecStreams(tty=config.tty, stdin=config.stdin and not config.detach)
         try:
@@ -59,14 +88,15 @@ class ProcessCalls:
         session = ExecSession(exec_process, streams, self._tasks, timeout_seconds=config.timeout_seconds or None)
         self._sessions.add(session.task)
         session.task.add_done_callback(self._sessions.discard)
-        feed_task = self._tasks.create_task(_feed(session, inputs))
+        feed_task = None if inputs is None else self._tasks.create_task(_feed(session, inputs))
         try:
             yield pb.ExecOutput(pid=exec_process.process.pid)
             if not config.detach:
                 async for output in session.outputs():
                     yield output
         finally:
-            feed_task.cancel()
+            if feed_task is not None:
+                feed_task.cancel()
             session.abandon()
 
     def _emit_exec_events(self, config: pb.ExecConfig, record: ContainerRecord, exec_process: ExecProcess) -> None:

@@ -10,6 +10,7 @@ from pyswarm.cli.projects.loading import ProjectOptions
 
 _LAZY = {
     "up": Lazy(".projects.up:up", "Build and deploy the Compose project in this folder, and wait until it serves."),
+    "run": Lazy(".compose.run:run", "Run a one-off command with a service's image, variables, networks and data."),
     "down": Lazy(".projects.down:down", "Remove the services and networks of a Compose project."),
     "ps": Lazy(".compose.ps:ps", "List the project's containers."),
     "ls": Lazy(".compose.ps:list_projects", "List the running projects."),

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from pyswarm.cli.client.relay import StreamBroken, connect_relay, describe_task, is_service_target
 from pyswarm.cli.client.run import run
@@ -16,11 +16,13 @@ from pyswarm.common.printable import escape_line
 from pyswarm.common.values.detach_keys import DetachKeys
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+T = TypeVar("T")
+
 EXIT_BROKEN_STREAM: Final = 125
 """Docker's status for a failure that is not the command's own."""
 
 
-def run_stream(command: Coroutine[Any, Any, int]) -> int:
+def run_stream(command: Coroutine[Any, Any, T]) -> T | int:
     """Like `run`, but return EXIT_BROKEN_STREAM if the stream breaks."""
     try:
         return run(command)

@@ -101,7 +101,7 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
     """Remove the stack; or change nothing, and return the written files that the user must first agree to discard."""
     stack, project = removal.stack, removal.project
     async with connect(settings) as client:
-        rows = await client.services(stack=stack)
+        rows = await client.services(stack=stack, one_offs=True)
         inactive = {stack_service_name(stack, key) for key in project.inactive_services} if project else set()
         remaining = [row for row in rows if row.spec.name in inactive]
         removed = [row for row in rows if row.spec.name not in inactive]

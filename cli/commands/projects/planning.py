@@ -5,7 +5,7 @@ The managers plan the same request that rollout.py later sends, so they refuse i
 
 import asyncio
 import dataclasses
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -24,6 +24,7 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.projects.builds import SERVICE, ImageBuild
+from pyswarm.cli.projects.deployed_merges import deployed_merges, undeployed_edits, with_merges
 from pyswarm.cli.projects.host_folders import find_folders, plan_folders, with_folder_notes
 from pyswarm.cli.projects.image_volumes import container_origins, image_volume_rows
 from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
@@ -64,23 +65,25 @@ class UpOptions(Struct, frozen=True, kw_only=True):
     """
 
     services: Sequence[str]
-    no_deps: bool
-    build: bool
-    no_build: bool
-    pull: str
-    force_recreate: bool
+    no_deps: bool = False
+    build: bool = False
+    no_build: bool = False
+    pull: str = ""
+    force_recreate: bool = False
     no_recreate: bool = False
     renew_anon_volumes: bool = False
-    remove_orphans: bool
-    take_over: bool
-    upload_data: bool | None
-    discard_writes: bool
+    remove_orphans: bool = False
+    take_over: bool = False
+    upload_data: bool | None = None
+    discard_writes: bool = False
     prefers_local: bool | None = None
     local_wins: Mapping[str, bool] = {}
-    dry_run: bool
-    wait: bool
-    wait_seconds: float
-    quiet: bool
+    dry_run: bool = False
+    wait: bool = True
+    wait_seconds: float = 0.0
+    quiet: bool = False
+    one_off: "Callable[[StackDeploy, DeployedStack], StackDeploy] | None" = None
+    """For `compose run`: makes the request that the managers plan. Deployed images are kept, unless `build` is set."""
 
 
 class DeployedStack(Struct, frozen=True):
@@ -164,6 +167,11 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
 
     uploads = _uploads_of(specs, translation) if options.upload_data is None else ()
     builds, unbuilt = await _find_builds(client, translation, specs, uploads, deployed, options)
+    changes_services = not (options.no_recreate or options.one_off)
+    kept_merges = {} if changes_services else deployed_merges(translation.mounts, deployed.rows, deployed_mounts)
+    edits = undeployed_edits(translation.mounts, kept_merges, builds, deployed_mounts)
+    specs, unbuilt = [with_merges(spec, kept_merges) for spec in specs], unbuilt.difference(kept_merges)
+    builds = {image: status for image, status in builds.items() if image not in kept_merges}
     # An image that is about to be built again is planned as it runs now.
     references = {image: f"{image}:latest@{_PLACEHOLDER_DIGEST}" for image in unbuilt} | _deployed_images(
         deployed, unbuilt
@@ -190,7 +198,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     # A service that gets other files merges them anyway.
     merges = {spec.name: merges_of(spec.task_template) for spec in services}
     unchanged = [row for row in deployed.rows if merges.get(row.spec.name) == merges_of(row.spec.task_template)]
-    stale = stale_volumes(unchanged, deployed.tasks, deployed_mounts)
+    stale = stale_volumes(unchanged, deployed.tasks, deployed_mounts) if changes_services else {}
     restarted = {name: f"{volumes[0].name} has other files" for name, volumes in stale.items()} | restarted
     stopped = {row.spec.name: "it is stopped" for row in deployed.rows if row.service.is_stopped}
     untouched = {name for name, spec in kept.items() if spec == deployed.specs[name]}
@@ -206,7 +214,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         amends=any(deployed.states[service].has_unfinished_update for service in selected & deployed.states.keys()),
     )
     with explaining_refusals(request, policy):
-        planned = await client.plan_deploy(deploy)
+        planned = await client.plan_deploy(options.one_off(deploy, deployed) if options.one_off else deploy)
     conflicts = await find_conflicts(client, name, translation.mounts, deployed_mounts, builds)
 
     summary = Summary(
@@ -215,12 +223,12 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         _build_summaries(translation, builds.keys() | unbuilt, unbuilt),
         others=tuple(change for change in planned.others if change.action not in ("unchanged", "kept")),
     )
-    warnings = [*stack.warnings, *images.take_warnings(), *planned.warnings, *folders.warnings]
-    if orphans and not removed:
+    warnings = [*stack.warnings, *images.take_warnings(), *planned.warnings, *folders.warnings, *edits]
+    if orphans and not removed and not options.one_off:
         warnings.append(f"the Compose file no longer defines {', '.join(orphans)}: `--remove-orphans` removes them")
     detached = detached_data(services, list(deployed.specs.values()), removed=removed)
-    warnings += (f"{line}; its data stays on the node" for line in detached)
-    if summary.has_changes or options.dry_run:
+    warnings += (f"{line}; its data stays on the node" for line in detached if not options.one_off)
+    if (summary.has_changes or options.dry_run) and not options.one_off:
         summary, unmet = await _with_details(client, summary, translation, selected)
         summary = with_folder_notes(summary, folders.notes)
         warnings += unmet
@@ -285,7 +293,8 @@ async def _find_builds(
 
     needed = reachable(used & statuses.keys(), bases_of)
     statuses = {image: status for image, status in statuses.items() if image in needed}
-    if options.no_build:
+    own = used & {build.name for build in translation.builds}
+    if options.no_build or (options.one_off and not rebuild and own == _deployed_images(deployed, own).keys()):
         statuses = _without_building(statuses, translation.builds, used, deployed)
     return statuses, frozenset(image for image, status in statuses.items() if not status.reference) | (unread - {""})
 

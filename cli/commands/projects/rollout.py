@@ -83,7 +83,7 @@ class Rollout:
 
     async def run(self) -> Outcome:
         """Raises SwarmError if nothing was deployed, or if the connection is lost."""
-        deploy = await self._final_deploy()
+        deploy = await self.final_deploy()
         deployed = await read_stack(self._client, self._stack)
         planned = self._plan.deployed
         old, new = planned.specs, deployed.specs
@@ -111,7 +111,7 @@ class Rollout:
         await drop_used_seeds(self._client, replace(deploy, unchanged_since=self._version), self._plan.data_volumes)
         return Outcome("deployed")
 
-    async def _final_deploy(self) -> StackDeploy:
+    async def final_deploy(self) -> StackDeploy:
         """Build what is missing, and return the request with the final digests and the user's registry logins."""
         plan, services = self._plan, self._plan.deploy.services
         unbuilt = {name for name, status in plan.builds.items() if not status.reference}

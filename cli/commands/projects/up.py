@@ -153,14 +153,14 @@ def up(
     )
     project = with_scale(load_project(replace(project_options, services=tuple(options.services))), scale)
     with redirect_stdout(sys.stderr) if format_ else nullcontext():
-        result = _ask_and_run(settings, project, options)
+        result = ask_and_run(settings, project, options)
     if format_:
         click.echo(json.dumps(_result_json(result), ensure_ascii=False))
     if result.error is not None:
         raise result.error
 
 
-def _ask_and_run(settings: Settings, project: Project, options: UpOptions) -> _Result:
+def ask_and_run(settings: Settings, project: Project, options: UpOptions) -> _Result:
     """Questions are asked between two runs of the event loop. The plan is then made again, with the answers."""
     shown: Summary | None = None
     while True:
@@ -173,7 +173,7 @@ def _ask_and_run(settings: Settings, project: Project, options: UpOptions) -> _R
             return result
         shown = result.summary
         if result.uploads:
-            options = replace(options, upload_data=_confirm_uploads(result.uploads))
+            options = replace(options, upload_data=confirm_uploads(result.uploads))
         if result.conflicts:
             options = replace(options, local_wins=ask_about(result.conflicts))
         if result.writes:
@@ -231,7 +231,7 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
         return await _finish(settings, client, plan, deployed, options, status=outcome.status)
 
 
-def _confirm_uploads(uploads: Sequence[Upload]) -> bool:
+def confirm_uploads(uploads: Sequence[Upload]) -> bool:
     return confirm(
         _describe_uploads(uploads),
         "Upload it? Otherwise the volumes start empty",

@@ -1,11 +1,13 @@
-"""Parse a service's `healthcheck`, `readiness` and `pre_stop`."""
+"""Parse a service's `healthcheck`, `readiness`, `post_start` and `pre_stop`."""
+
+from collections.abc import Iterator, Mapping
 
 from pyswarm.cli.compose.document import Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.known_keys import HEALTHCHECK, PRE_STOP
+from pyswarm.cli.compose.known_keys import HEALTHCHECK, POST_START, PRE_STOP
 from pyswarm.cli.compose.reader import Section
 from pyswarm.common.validation.health import KINDS
-from pyswarm.proto.model.spec import HealthConfig
+from pyswarm.proto.model.spec import HealthConfig, Hook
 
 
 def check_of(service: Section, key: str, warnings: Warnings) -> HealthConfig:
@@ -48,6 +50,22 @@ def _test(section: Section) -> tuple[str, ...]:
     if test and test[0] not in KINDS:
         raise section.type_error("test", node, f"a string, or a list that begins with {', '.join(KINDS)}")
     return test
+
+
+def post_start_of(service: Section, environment: Mapping[str, str], warnings: Warnings) -> Iterator[Hook]:
+    """Yield the hooks. A variable without a value takes it from `environment`. Raises InvalidStackFile."""
+    for item in service.items("post_start"):
+        if not isinstance(item, Table):
+            raise service.type_error("post_start", item, "a list of hooks", "Write - command: ….")
+        hook = Section(item, service.name("post_start"))
+        hook.check_keys(POST_START, warnings)
+        if not (command := hook.words("command")):
+            raise failure(hook.location, f"{hook.path} has no command", "Add command: with the command to run.")
+        pairs = ((name, environment.get(name) if text is None else text) for name, text, _ in hook.pairs("environment"))
+        env = tuple(f"{name}={text}" for name, text in pairs if text is not None)
+        yield Hook(
+            command, env, dir=hook.text("working_dir"), user=hook.text("user"), privileged=hook.flag("privileged")
+        )
 
 
 def pre_stop_of(service: Section, warnings: Warnings) -> tuple[str, ...]:

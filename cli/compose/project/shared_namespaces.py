@@ -199,7 +199,7 @@ def _waits_until_healthy(guest: Section, owner_key: str) -> bool:
 def _with_owner_as_step(owner: Section, key: str, main: Table) -> Table:
     """Return the service with `main` as its main container, and its own as a sidecar that blocks the start."""
     location, deploy = owner.location, owner.section("deploy").table
-    container_keys = SIDECAR.supported & owner.table.entries.keys()
+    container_keys = (SIDECAR.supported | {"post_start"}) & owner.table.entries.keys()
     step = without_keys(_container(owner), owner.table.entries.keys() - container_keys)
     texts = {"name": container_name_of(key), "sidecar": "true", "inherit": "false"}
     step = with_entries(step, {name: Scalar(text, location, is_plain=False) for name, text in texts.items()})

@@ -159,6 +159,7 @@ def _container_lists(container: ContainerSpec) -> dict[str, list[str]]:
             f"{c.file.name if is_drive_path(c.file.name) else c.path}  {c.config_name}" for c in container.configs
         ],
         "Mounts": [_mount(mount) for mount in container.mounts],
+        "Post Start": [" ".join(hook.command) for hook in container.post_start],
     }
 
 

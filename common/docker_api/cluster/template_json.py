@@ -67,6 +67,7 @@ CONTAINER_SPEC: Final[FieldTable] = {
 }
 CONTAINER_EXTENSIONS: Final[FieldTable] = {
     "Readiness": lambda container: _health(container.readiness),
+    "PostStart": lambda container: _record_json(container.post_start),
     "PreStop": "pre_stop",
     "DrainDelay": "drain_delay_seconds",
     "Domainname": "domainname",
@@ -122,6 +123,7 @@ def template_json(task: TaskSpec) -> Json:
             "MainContainer": task.main_container,
             "Companions": [_companion(item) for item in task.companions],
             "FSGroup": task.fs_group,
+            "OneOff": _record_json(task.one_off),
         }
     )
 

@@ -29,11 +29,13 @@ _WORD_CHARACTER: Final = re.compile(r"[\w.]")
 
 def without_substituted_values(container: ContainerSpec, placeholder: str) -> ContainerSpec:
     """Replace environment values in the command, arguments, probes, hook and subpaths. `env` itself is unchanged."""
-    raw_values = {entry.partition("=")[2] for entry in container.env}
+    hook_variables = (entry for item in container.post_start for entry in item.env)
+    raw_values = {entry.partition("=")[2] for entry in (*container.env, *hook_variables)}
     # Nodes expand templates in variables but not in commands, so braces are only escaped in variables.
     values = (raw_values | {value.replace(LITERAL_BRACES, "{{") for value in raw_values}) - {""}
     hook = tuple(_HEADER.sub(lambda m: f"--header '{m[1]}: {placeholder}'", word) for word in container.pre_stop)
     texts = (*container.command, *container.args, *container.healthcheck.test, *container.readiness.test, *hook)
+    texts += tuple(word for item in container.post_start for word in item.command)
     characters = sum(len(text) + 1 for text in (*texts, *(mount.subpath for mount in container.mounts)))
     is_searchable = len(values) * characters <= SEARCH_STEPS_MAX
 
@@ -49,6 +51,7 @@ def without_substituted_values(container: ContainerSpec, placeholder: str) -> Co
         command=hide(*container.command),
         args=hide(*container.args),
         pre_stop=hide(*hook),
+        post_start=tuple(replace(item, command=hide(*item.command)) for item in container.post_start),
         healthcheck=hide_probe(container.healthcheck),
         readiness=hide_probe(container.readiness),
         mounts=tuple(replace(mount, subpath=hide(mount.subpath)[0]) for mount in container.mounts),

@@ -267,6 +267,11 @@ def check_immutable_fields(service: Service, spec: ServiceSpec) -> None:
             f"service {spec.name} is {service.spec.mode.name} and cannot become {spec.mode.name}",
             remedy="Remove it and create it again.",
         )
+    if spec.task_template.one_off != service.spec.task_template.one_off:
+        raise InvalidArgument(
+            f"service {spec.name} cannot become a one-off job, or stop being one",
+            remedy="Remove it, or use another name.",
+        )
 
 
 def changed_service(
@@ -288,7 +293,7 @@ def changed_service(
         # A change of seed images is no version to go back to, and must not expose a finished update to a rollback.
         previous_spec = service.previous_spec or previous_spec
         begins_update &= service.update_status.state is not UpdateState.COMPLETED
-    runs_again = is_job and spec.schedule is None and has_changed
+    runs_again = is_job and spec.schedule is None and has_changed and spec.task_template.one_off is None
     keeps_schedule = spec.schedule == service.spec.schedule
     state = UpdateState.ROLLBACK_STARTED if rollback else UpdateState.UNSET
     changed = replace(

@@ -17,7 +17,12 @@ from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.networks import NetworkStep
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import base_name
-from pyswarm.manager.core.operations.secrets import kind_of_payload, payloads_of_stack, with_preconditions
+from pyswarm.manager.core.operations.secrets import (
+    kind_of_payload,
+    newest_payload,
+    payloads_of_stack,
+    with_preconditions,
+)
 from pyswarm.manager.core.operations.services import (
     changed_service,
     check_immutable_fields,
@@ -106,6 +111,8 @@ def apply_stack(
     With `prune`, networks that the stack no longer names are removed too. `leaves_networks` confirms that a service
     may be detached from all of its networks; without it, such a deploy is rejected.
 
+    A one-off job only adds what it lacks: it is not recorded as a deployment, and changes no secret or config.
+
     Raises AlreadyExists when a name belongs to a service outside the stack, and whatever creating or updating raises.
     """
     if not name:
@@ -121,9 +128,11 @@ def apply_stack(
             if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == name:
                 check_keeps_loopback_ports(service.spec, spec)
     desired = {service_name.casefold() for service_name in (*(spec.name for spec in specs), *options.retained_services)}
-    to_remove = (
-        [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in desired] if prune else []
-    )
+    members = (s for s in snapshot.services() if s.stack == name and s.spec.task_template.one_off is None)
+    to_remove = [s for s in members if s.spec.name.casefold() not in desired] if prune else []
+    if is_one_off := any(spec.task_template.one_off is not None for spec in specs):
+        _check_one_off(snapshot, specs, prune=prune)
+        payloads = [payload for payload in payloads if newest_payload(snapshot, payload) is None]
     steps = apply_payloads(snapshot, payloads, policy, new_id=new_id)
     changes, outcome, view = _plan_deploy(
         snapshot,
@@ -137,6 +146,8 @@ def apply_stack(
         new_id=new_id,
         hooks=hooks,
     )
+    if is_one_off:
+        return Plan(with_preconditions(snapshot, changes), why=f"job {specs[0].name} was created"), tuple(outcome)
     if prune:
         network_names = _names_of(networks)
         obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() not in network_names]
@@ -223,6 +234,13 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
     if stack is not None:
         changes.append(Delete("stack", stack.id, stack.version))
     return Plan(tuple(changes), why=f"stack {name} was removed"), tuple(outcome)
+
+
+def _check_one_off(snapshot: Snapshot, specs: Sequence[ServiceSpec], *, prune: bool) -> None:
+    if len(specs) > 1 or prune:
+        raise InvalidArgument("a one-off job must be the only change of a deploy", remedy="Deploy it by itself.")
+    if snapshot.service_by_name(specs[0].name) is not None:
+        raise AlreadyExists(f"a service called {specs[0].name} already exists", remedy="Choose another name.")
 
 
 def _with_stable_platforms(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:

@@ -6,9 +6,11 @@ iteration, and only that iteration's tasks count. A failed task is retried accor
 on-failure here). A task whose node is lost or drained is run elsewhere at once, which does not count as an attempt.
 A task that is stopped for a move or a restore of its volumes runs again afterwards, whatever the restart policy.
 A run that outlasts its time limit fails, and its tasks are stopped.
+A one-off job never gets a second task, and is removed when its time is up.
 Slots are numbered from 1. Long-running services are handled in reconcile.py.
 """
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
@@ -33,13 +35,20 @@ from pyswarm.manager.core.tasks.placement import (
     satisfies,
 )
 from pyswarm.manager.core.tasks.transitions import with_desired_state
-from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState
+
+ONE_OFF_START_SECONDS = 3600.0
+"""A one-off job that has not started within this time is removed: its client may be gone."""
+
+ONE_OFF_KEPT_SECONDS = 86400.0
+ONE_OFF_REMOVAL_SECONDS = 60.0
+"""How long an ended one-off job stays: for its logs or, with `auto_remove`, for its client to read the result."""
 
 
 class _TaskRequest(Struct, frozen=True):
@@ -65,7 +74,22 @@ def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: N
     changes = run.changes
     if run.status != service.job_status:
         changes = (Update(replace(service, job_status=run.status)), *changes)
-    return Plan(changes, run.recheck_at, run.why if changes else "")
+    expires_at = _expires_at(service, run.status, tasks.values())
+    if expires_at <= now and not changes:
+        return Plan(
+            (Delete("service", service.id, service.version),), why=f"one-off job {service.spec.name} has expired"
+        )
+    recheck_at = run.recheck_at if expires_at == math.inf else min(expires_at, run.recheck_at or expires_at)
+    return Plan(changes, recheck_at, run.why if changes else "")
+
+
+def _expires_at(service: Service, status: JobStatus, tasks: Iterable[Task]) -> float:
+    if (one_off := service.spec.task_template.one_off) is None:
+        return math.inf
+    if status.ended_at:
+        return status.ended_at + (ONE_OFF_REMOVAL_SECONDS if one_off.auto_remove else ONE_OFF_KEPT_SECONDS)
+    has_started = any(task.state >= TaskState.STARTING for task in tasks)
+    return math.inf if has_started else status.started_at + ONE_OFF_START_SECONDS
 
 
 def plan_run(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], *, now: float, new_id: NewId) -> RunPlan:
@@ -195,6 +219,8 @@ def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskReque
         return _TaskRequest(now, "a task to complete")
     policy = effective_restart_policy(service)
     newest = slot.newest
+    if service.spec.task_template.one_off is not None:
+        return _TaskRequest(None, f"task {newest.id} has ended, and a one-off job is not retried")
     if was_withdrawn(newest) or was_stopped_for_volume(newest) or was_stopped_with_service(newest):
         return _TaskRequest(now, newest.stop_why)
     if newest.state.is_failure:

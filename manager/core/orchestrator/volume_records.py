@@ -62,12 +62,14 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
     """Return the changes that bring the recorded volume location of each slot up to date."""
     template = service.spec.task_template
     if not keeps_data(template):
-        return tuple(_host_path_changes(snapshot, service)) if mounts_of(template) else ()
+        return tuple(_host_path_changes(snapshot, service)) if mounts_of(template) and not template.one_off else ()
     if service.spec.mode.is_per_node and len({task.node_id for task in snapshot.tasks_of_service(service.id)}) > 1:
         return ()  # all its tasks have slot 0, and a record names one node
     if not can_store(snapshot, VolumeHome.__name__):
         return ()  # older managers remain, and could not read it
     volumes = volumes_of(template)
+    if template.one_off is not None and all(snapshot.found_by(VolumeHome, "volume", name) for name in volumes):
+        return ()  # each has a new name, so their records would push out those of removed services
     changes: list[Change] = []
     last_tasks = last_tasks_by_slot(snapshot, service.id, volumes)
     for slot, node_id in _slot_nodes(snapshot, service, volumes, last_tasks):
@@ -95,6 +97,10 @@ def record_folder_locations(snapshot: Snapshot, service: Service) -> Iterator[Ch
     by_slot: dict[int, dict[str, HostFolder]] = {}
     for task, folders in used_folders(snapshot, service):
         by_slot.setdefault(task.slot, {}).update({folder.path: folder for folder in folders})
+    if service.spec.task_template.one_off is not None:
+        homes = snapshot.found_by(FolderHome, "project", project_stack(service.spec))
+        if {folder for home in homes for folder in home.folders}.issuperset(by_slot.get(1, {}).values()):
+            return  # as with volumes, a one-off job records only what is new
     for slot, by_path in sorted(by_slot.items()) if by_slot and can_store(snapshot, FolderHome.__name__) else ():
         existing = snapshot.find(FolderHome, id := volume_location_id(service.spec.name, slot))
         home = existing or FolderHome(id, stack=project_stack(service.spec))

@@ -185,10 +185,14 @@ def has_run(task: Task) -> bool:
 
 
 def has_seeded(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a task has filled its volumes from seed images, as it does when its containers are created."""
+    """Whether a task has filled its volumes from seed images, as it does when its containers are created.
+
+    A one-off task counts too: it may write a new volume and fail before a manager has seen it running.
+    """
     has_containers = task.state is TaskState.FAILED or task.status.container_status is not None
     revision = snapshot.revision_of(task) if task.node_id and has_containers else None
-    return revision is not None and any(mount.seed_image for mount in mounts_of(revision.task_template))
+    template = TaskSpec() if revision is None else revision.task_template
+    return template.one_off is not None or any(mount.seed_image for mount in mounts_of(template))
 
 
 def reattach_command(removed_node_id: str, node: str) -> str:

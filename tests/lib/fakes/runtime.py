@@ -113,7 +113,9 @@ class FakeRuntime:
         for changes in self._watched_by:
             changes.put_nowait(pb.Container(id=container_id, removed=True))
 
-    async def execute(self, container_id: str, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
+    async def execute(
+        self, container_id: str, args: Sequence[str], *, timeout_seconds: float, options: pb.ExecConfig | None = None
+    ) -> ExecResult:
         self._called("execute")
         self._require_alive(container_id)
         self.executed.append(tuple(args))

@@ -6,6 +6,7 @@ session either, and so survive a change of leader.
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -20,7 +21,7 @@ from pyswarm.common.rpc.tls import Certificates, Source, certificates_of, channe
 from pyswarm.proto.errors import Internal, NotFound, SwarmError, Unavailable, Unreachable
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import relay_pb2_grpc
-from pyswarm.worker.agent.relay.operations import Operations
+from pyswarm.worker.agent.relay.operations import ClientAttached, Operations
 from pyswarm.worker.agent.relay.outbox import Outbox
 
 if TYPE_CHECKING:
@@ -75,7 +76,9 @@ class RelayDialer:
         runtime: grpc.aio.Channel,
         allows_privileged: bool,
         builds: BuildSupport | None = None,
+        client_attached: ClientAttached = nullcontext,
     ) -> None:
+        self._client_attached = client_attached
         self._builds = builds
         self._certificates = certificates
         self._runtime = runtime
@@ -116,6 +119,7 @@ class RelayDialer:
         operations = Operations(
             self._runtime,
             allows_privileged=self._allows_privileged,
+            client_attached=self._client_attached,
             open_stream=partial(self.invite, address),
             images=partial(builds.operations, self._runtime, connection.channel, stream_id) if builds else None,
         )

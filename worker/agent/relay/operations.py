@@ -5,6 +5,7 @@ accessible only to root on the node.
 """
 
 from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc.aio
@@ -26,6 +27,8 @@ _FOREVER_SECONDS: Final = 10.0 * 365 * 86400
 _HAS_PROCESS: Final = (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
 
 Inputs = AsyncIterator[pb.RelayInput]
+ClientAttached = Callable[[str], AbstractContextManager[object]]
+"""`Agent.client_attached`, which takes the id of a container."""
 
 
 class Operations:
@@ -38,7 +41,9 @@ class Operations:
         allows_privileged: bool,
         open_stream: Callable[[str], None],
         images: "Callable[[], ImageOperations] | None" = None,
+        client_attached: ClientAttached = nullcontext,
     ) -> None:
+        self._client_attached = client_attached
         self._runtime = runtime
         self._stub = runtime_pb2_grpc.RuntimeStub(runtime)
         self._allows_privileged = allows_privileged
@@ -65,17 +70,19 @@ class Operations:
         if operation == "remove_kept_files":
             await self._stub.RemoveKeptFiles(request.remove_kept_files, timeout=_FOREVER_SECONDS)
             return
-        container = await self._running_container(request.target, request.container)
+        container = await self._running_container(request.target, request.container, attaches=operation == "attach")
         match operation:
             case "exec":
                 self._check_policy(request.exec)
-                request.exec.container = container.id
+                request.exec.container, request.exec.once = container.id, False
                 call = self._stub.ExecContainer(_exec_inputs(runtime_pb2.ExecInput(start=request.exec), inputs))
                 await _copy_process_output(call, outbox, is_detached=request.exec.detach)
             case "attach":
                 request.attach.container = container.id
                 call = self._stub.AttachContainer(_exec_inputs(runtime_pb2.ExecInput(attach=request.attach), inputs))
-                await _copy_process_output(call, outbox, is_detached=False)
+                await _copy_process_output(
+                    call, outbox, is_detached=False, while_attached=self._client_attached(container.id)
+                )
             case "stat_file":
                 request.stat_file.id = container.id
                 await outbox.put(pb.RelayOutput(stat=await self._stub.StatFile(request.stat_file)))
@@ -100,8 +107,8 @@ class Operations:
                     "the task's node does not know this operation", remedy="Upgrade pyswarm on that node."
                 )
 
-    async def _running_container(self, task_id: str, companion: str) -> runtime_pb2.Container:
-        """Return the task's main container, or the companion of that name."""
+    async def _running_container(self, task_id: str, companion: str, *, attaches: bool) -> runtime_pb2.Container:
+        """Return the task's main container, or the companion of that name. A one-off task may await its client."""
         container_id = companion_id(task_id, companion) if companion else task_id
         try:
             container = await self._stub.GetContainer(runtime_pb2.ContainerId(id=container_id))
@@ -112,7 +119,8 @@ class Operations:
                 f"container {task_id} is not a task, and only tasks can be reached through a manager",
                 remedy="Run the command as root on the container's node.",
             )
-        if container.state not in _HAS_PROCESS:
+        awaits_client = attaches and container.config.stdin_once and container.state == runtime_pb2.CREATED
+        if container.state not in _HAS_PROCESS and not awaits_client:
             raise _not_running(task_id, companion)
         return container
 
@@ -173,13 +181,17 @@ async def _exec_inputs(first: runtime_pb2.ExecInput, inputs: Inputs) -> AsyncIte
         yield message.input
 
 
-async def _copy_process_output(call: Any, outbox: Outbox, *, is_detached: bool) -> None:
+async def _copy_process_output(
+    call: Any, outbox: Outbox, *, is_detached: bool, while_attached: AbstractContextManager[object] | None = None
+) -> None:
     """Copy a process's output to the outbox. The exit status comes last, after both output streams have ended."""
-    is_complete = False
+    is_complete, attachment = False, ExitStack()
     try:
         async for output in call:
             kind = output.WhichOneof("kind")
             is_complete = is_detached or kind == "end"
+            if kind == "attached" and while_attached is not None:
+                attachment.enter_context(while_attached)
             if kind in ("stdout", "stderr"):
                 await outbox.put_data(kind, getattr(output, kind))
             else:
@@ -188,6 +200,7 @@ async def _copy_process_output(call: Any, outbox: Outbox, *, is_detached: bool) 
         raise _no_exit_status(error.message) from error
     finally:
         call.cancel()
+        attachment.close()
     if not is_complete:
         raise _no_exit_status("it ended the call")
 

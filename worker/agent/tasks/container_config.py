@@ -62,15 +62,19 @@ def container_config(
         extra_hosts=tuple(_extra_hosts(spec, hostname, joined)),
         confinement=spec.confinement and with_gpus_named(spec.confinement, member.generic),
     )
+    one_off = accepted.spec.one_off
+    is_attached = one_off is not None and one_off.is_attached and member.companion is None
     return config_from_spec(
         effective,
         limits=to_message(member.limits, types_pb2.Resources),
         network_namespace=joined.namespace,
         machines_resolver=joined.gateway,
         log_driver=to_message(accepted.spec.log_driver, types_pb2.LogDriver),
-        # A sidecar is restarted in place, but never after a reboot, like its task.
-        restartable=member.is_sidecar,
-        volatile=member.is_sidecar,
+        # A sidecar is restarted in place, but never after a reboot, like its task. Only a restartable container lets a
+        # client attach before its start, and waits for a slow one.
+        restartable=member.is_sidecar or is_attached,
+        volatile=member.is_sidecar or is_attached,
+        stdin_once=is_attached,
     )
 
 

@@ -20,6 +20,7 @@ from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import RestartCondition, TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.checks import Checks
+from pyswarm.worker.agent.tasks.attached_client import AttachedClient
 from pyswarm.worker.agent.tasks.companion_steps import next_companion_step
 from pyswarm.worker.agent.tasks.companions import Companions
 from pyswarm.worker.agent.tasks.connection_draining import drain_connections
@@ -38,6 +39,7 @@ from pyswarm.worker.agent.tasks.network_request import (
     expected_ports,
     published_ports,
 )
+from pyswarm.worker.agent.tasks.post_start import PostStartHooks
 from pyswarm.worker.agent.tasks.record import TaskRecord, boot_identity
 from pyswarm.worker.agent.tasks.resources import TaskResource, TaskResources, runtime_wait_reason
 from pyswarm.worker.agent.tasks.steps import Step, final_status, next_step
@@ -73,6 +75,9 @@ class TaskController:
         self._health = HealthWatch(context, self._record, self._container, self._woken.set, self._main)
         self._listeners = ListenerWatch(context.network, self._record, self._container, self._woken.set)
         self._folders = FolderWatch(self._record, context.node.hostname, self._report_start_blocker, self._woken.set)
+        self._hooks = PostStartHooks(context.runtime, self._record, self._container, self._woken.set)
+        one_off = accepted.spec.one_off
+        self.client = AttachedClient(self._woken.set) if one_off is not None and one_off.is_attached else None
         self._file_updater = FileUpdater(context)
         self._is_assigned = True
         self._remark = ""
@@ -182,6 +187,9 @@ class TaskController:
     async def _step(self, group: asyncio.TaskGroup) -> bool:
         """Perform one step, and return whether another may follow immediately."""
         checks = await self._health.update(group)
+        self._hooks.update(group)
+        if self.client is not None:
+            self.client.update(self._record.state)
         if self._record.state is TaskState.RUNNING and self._record.desired <= TaskState.COMPLETE:
             await self._listeners.begin(group)  # for a task without target ports, or that an earlier agent started
             self._folders.admits(group)
@@ -196,7 +204,7 @@ class TaskController:
             self._container.latest,
             must_release=self._resources.needs_release,
             health=checks.health,
-            is_ready=is_ready,
+            is_ready=is_ready and not self._hooks.pending,
             is_open=self._are_ports_open,
         )
 
@@ -242,7 +250,9 @@ class TaskController:
     async def _perform(self, step: Step, checks: Checks, group: asyncio.TaskGroup) -> bool:
         match step:
             case Step.WAIT:
-                if self._record.state is TaskState.STARTING and checks.are_configured:
+                if self._record.state is TaskState.STARTING and self._hooks.pending:
+                    self._wait_to_start(f"running post_start hook {self._hooks.pending}", "")
+                elif self._record.state is TaskState.STARTING and checks.are_configured:
                     self._wait_to_start(*checks.start_status())
                 return False
             case Step.ACCEPT:
@@ -253,6 +263,11 @@ class TaskController:
                 if not self._acquire_mounts(group):
                     return False
                 await self._merge_folders()
+                if self.client is not None and not self.client.count:
+                    if self._record.state < TaskState.STARTING:
+                        self._record_state(TaskState.STARTING, "waiting for its client to attach")
+                        return True
+                    return False
                 await self._start(checks)
             case Step.RUN:
                 await self._listeners.begin(group)
@@ -351,11 +366,12 @@ class TaskController:
             self._record_state(TaskState.STARTING, as_wait(checks.start_status()[0]) if has_checks else "starting")
         exposed = self._health.image.exposed_tcp_ports if self._health.image is not None else ()
         routed = self._context.network.routed_ports(self._record.accepted.task.service_id)
-        expected = frozenset() if has_checks else expected_ports(self._record.accepted, exposed, routed=routed)
+        is_exempt = has_checks or self.spec.one_off is not None or self._hooks.pending
+        expected = frozenset() if is_exempt else expected_ports(self._record.accepted, exposed, routed=routed)
         # Before the start, so that an unavailable port does not waste a container start.
         self._wait.begin("publishing its ports")
         await self._choose_host_ports()
-        if expected or self._companions is not None:
+        if expected or self._hooks.pending or self._companions is not None:
             await self._context.network.check(published_ports(self._record.accepted))
         elif not has_checks:
             await self._publish_ports()
@@ -444,6 +460,7 @@ class TaskController:
 
     def _end_checks(self) -> None:
         self._health.end()
+        self._hooks.end()
         self._listeners.end()
         if self._companions is not None:
             self._companions.end_supervision()

@@ -48,6 +48,8 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     boot: str = ""
     """For a task with companions or on-failure restarts: identifies the boot in which the task was prepared."""
     merge_images_since: float = 0.0
+    finished_hooks: int = 0
+    """How many of its post-start hooks have succeeded."""
 
 
 class _Line(Struct, frozen=True, omit_defaults=True):

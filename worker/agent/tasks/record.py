@@ -155,6 +155,12 @@ class TaskRecord:
         self._journal.write(accepted)
         self.accepted = accepted
 
+    def record_finished_hook(self) -> None:
+        """Raises OSError."""
+        accepted = replace(self.accepted, finished_hooks=self.accepted.finished_hooks + 1)
+        self._journal.write(accepted)
+        self.accepted = accepted
+
     def record_readiness(self, message: Why, *, is_shut: bool, container: pb.Container | None) -> None:
         """Record whether a task that runs gets connections."""
         self.accepted = replace(self.accepted, is_shut=is_shut)

@@ -221,7 +221,10 @@ class EngineRuntime:
             raise Unavailable(error.message, remedy=ENGINE_LOG_REMEDY) from error
         self._own.forget(container_id)
 
-    async def execute(self, container_id: str, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
+    async def execute(
+        self, container_id: str, args: Sequence[str], *, timeout_seconds: float, options: pb.ExecConfig | None = None
+    ) -> ExecResult:
+        assert options is None, "an Engine node gets no task with post-start hooks"
         return await self._execs.execute(await self._own.get(container_id), args, timeout_seconds=timeout_seconds)
 
     async def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:

@@ -70,7 +70,7 @@ def service_alerts(
     for row in metrics.services:
         service = snapshot.service(row.id)
         assert service is not None, "the metrics are of this snapshot"
-        if service.is_stopped:
+        if service.is_stopped or service.spec.task_template.one_off is not None:
             continue
         assessment = yield from assessor.assess_in_steps(service, desired=service_counts(snapshot, service).desired)
         # With a short history, the reaper deletes the failed tasks before there are enough of them.

@@ -58,6 +58,14 @@ async def test_output_comes_by_stream_and_the_exit_code_is_the_programs(host: Ru
     assert result == ExecResult(7, "", b"out\n", b"err\n")
 
 
+async def test_a_single_exec_runs_once_and_every_caller_gets_its_result(host: RuntimeHost) -> None:
+    def run(id: str) -> Any:
+        return execute(host, *sh("echo run >> /tmp/single; wc -l < /tmp/single >&2; exit 3"), once=True, id=id)
+
+    results = [*await asyncio.gather(run("a"), run("a")), await run("a"), await run("b")]
+    assert [(result.code, result.stdout) for result in results] == [(3, b"1\n")] * 3 + [(3, b"2\n")]
+
+
 async def test_a_program_killed_by_a_signal_reports_128_plus_its_number(host: RuntimeHost) -> None:
     assert (await execute(host, *sh("kill -9 $$"))).code == 137
 

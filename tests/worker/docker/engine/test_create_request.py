@@ -94,7 +94,7 @@ EXAMPLES: dict[type, dict[str, Any]] = {
     LogDriver: {"name": "local", "options": {"max-size": "1m"}},
 }
 ELSEWHERE: dict[type, set[str]] = {
-    ContainerSpec: {"healthcheck", "readiness", "pre_stop", "drain_delay_seconds"}  # the agent's own work
+    ContainerSpec: {"healthcheck", "readiness", "post_start", "pre_stop", "drain_delay_seconds"}  # the agent's work
     | {"mounts", "confinement", "tuning", "secrets", "configs"},  # covered by their fields
     Resources: {"generic"},  # only reservations have them, and they become variables
     Mount: {"exclusive", "single_node", "volume"},

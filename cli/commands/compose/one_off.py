@@ -1,0 +1,162 @@
+"""Follow the job of `compose run`: wait for its task, connect the standard streams to it, and remove it."""
+
+import asyncio
+import math
+from collections.abc import AsyncIterator
+from contextlib import nullcontext, suppress
+from typing import Final
+
+import click
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.relay import StreamBroken, connect_relay, sending
+from pyswarm.cli.client.terminal import raw_terminal, terminal_size
+from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS
+from pyswarm.cli.commands.containers.stdio_stream import connect_stdio
+from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.projects.one_off import JobOptions
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.printable import escape_line
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+BLOCKED_SECONDS_MAX: Final = 20.0
+"""How long the job may wait for something that does not look as if it will end by itself."""
+
+_POLL_SECONDS: Final = 0.1
+_PROGRESS_SECONDS: Final = 2.0
+_END_SECONDS_MAX: Final = 10.0
+_UNEXPLAINED_CODES: Final = (0, 137, 143)
+"""The exit codes of a command that the cluster may have stopped."""
+
+
+class OneOffRun:
+    def __init__(self, settings: Settings, client: ControlClient, options: JobOptions, *, quiet: bool) -> None:
+        self._settings = settings
+        self._client = client
+        self._options = options
+        self._name = options.name
+        self._quiet = quiet
+        self._has_started = False
+
+    async def follow(self, service_id: str) -> int:
+        """Return the command's exit status, or 0 once a detached one has started. Raises SwarmError."""
+        one_off, is_kept = self._options.one_off, False
+        try:
+            task = await self._started_task(service_id)
+            if not one_off.is_attached:
+                is_kept = True
+                click.echo(self._name)
+                return 0
+            code = await self._attach(task)
+            is_kept = not one_off.auto_remove
+            return await self._explained(service_id, code)
+        except StreamBroken as error:
+            is_kept = True
+            remedy = f"It is stopped in a minute, unless you run `pyswarm service attach {self._name}`."
+            error.remedy = f"{remedy} `pyswarm service ps {self._name}` shows how it ends."
+            raise
+        finally:
+            if not is_kept:
+                await self._remove(service_id)
+
+    async def _started_task(self, service_id: str) -> Task:
+        """Wait until the task awaits its client or, without one, has started."""
+        wanted = TaskState.STARTING if self._options.one_off.is_attached else TaskState.RUNNING
+        blocked_since, shown_at, shown = math.inf, SYSTEM_CLOCK.monotonic(), ""
+        while True:
+            task, now = await self._task(service_id), SYSTEM_CLOCK.monotonic()
+            has_exited = task.state is TaskState.COMPLETE or (
+                task.status.container_status and task.status.container_status.pid
+            )
+            if wanted <= task.state <= TaskState.RUNNING or (has_exited and wanted is TaskState.RUNNING):
+                return task
+            if task.state.is_terminal or not task.is_wanted:
+                raise self._start_error(task)
+            is_blocked = await self._is_held_for_good(service_id) if task.state is TaskState.NEW else task.status.err
+            blocked_since = min(blocked_since, now) if is_blocked else math.inf
+            if now - blocked_since > BLOCKED_SECONDS_MAX:
+                raise self._start_error(task)
+            text = task.status.err or task.status.message
+            if not self._quiet and text != shown and now - shown_at > _PROGRESS_SECONDS:
+                echo_stderr(escape_line(f"{self._name}: {text}"))
+                shown_at, shown = now, text
+            await asyncio.sleep(_POLL_SECONDS)
+
+    async def _task(self, service_id: str) -> Task:
+        """Before the orchestrator has created the task, return one that is pending."""
+        tasks = (await self._client.tasks(service_ids=[service_id])).tasks
+        return tasks[0] if tasks else Task("", desired_state=TaskState.COMPLETE)
+
+    async def _is_held_for_good(self, service_id: str) -> bool:
+        service = await self._client.service(service_id)
+        if service.hold is None or service.hold.remedy:
+            return service.hold is not None
+        names = {dependency.service for dependency in service.spec.depends_on}
+        rows = await self._client.services(stack=service.stack)
+        return any(row.health.is_problem for row in rows if row.spec.name in names and row.health is not None)
+
+    async def _attach(self, task: Task) -> int:
+        options = self._options
+        is_raw = options.has_terminal and options.reads_input
+        rows, columns = terminal_size() if options.has_terminal else (0, 0)
+        # If the stream breaks, half of an SQL dump must not pass for a whole one.
+        config = pb.AttachConfig(
+            stdin=options.reads_input, keeps_stdin=True, size=pb.TerminalSize(rows=rows, columns=columns)
+        )
+        async with (
+            connect_relay(self._settings) as relay,
+            relay.attach(task.id, config) as stream,
+            sending(self._watch_start(task.service_id)),
+        ):
+            with raw_terminal() if is_raw else nullcontext():
+                return await connect_stdio(
+                    stream.send,
+                    self._noting_start(stream.process_outputs()),
+                    reads_input=options.reads_input,
+                    sends_size=options.has_terminal,
+                    keys=None,
+                    signals=PROXIED_SIGNALS,
+                )
+
+    async def _noting_start(self, outputs: AsyncIterator[pb.ExecOutput]) -> AsyncIterator[pb.ExecOutput]:
+        async for output in outputs:
+            self._has_started |= not output.HasField("attached")
+            yield output
+
+    async def _watch_start(self, service_id: str) -> None:
+        """The stream stays silent if the task fails before its main container starts, as when a port is taken."""
+        task = None
+        while not self._has_started:
+            if task is not None and task.state.is_terminal:
+                raise self._start_error(task)
+            task = await self._task(service_id)
+            await asyncio.sleep(_PROGRESS_SECONDS)
+
+    async def _explained(self, service_id: str, code: int) -> int:
+        """Wait until the managers have recorded the end, and with it the node of any new volume."""
+        with suppress(TimeoutError, SwarmError):  # the command has run, so its status must not be replaced
+            async with asyncio.timeout(_END_SECONDS_MAX):
+                while not (await self._client.service(service_id)).job_status.ended_at:  # noqa: ASYNC110
+                    await asyncio.sleep(_POLL_SECONDS)
+            if code in _UNEXPLAINED_CODES and (task := await self._task(service_id)).state is not TaskState.COMPLETE:
+                echo_stderr(escape_line(f"{self._name} has failed: {task.status.err or task.stop_why}"))
+                return code or 1
+        return code
+
+    async def _remove(self, service_id: str) -> None:
+        try:
+            with suppress(NotFound):
+                await self._client.remove_service(service_id)
+        except SwarmError as error:
+            echo_stderr(escape_line(f"Failed to remove {self._name}, which the managers do later: {error.message}"))
+
+    def _start_error(self, task: Task) -> FailedPrecondition:
+        cause = task.status.err or task.stop_why or task.status.message
+        remedy = "Correct the cause, and run the command again."
+        if task.state is TaskState.NEW:
+            remedy = "`pyswarm compose ps` shows the services' states. --no-deps runs the command without them."
+        return FailedPrecondition(f"{self._name} did not start: {cause}", remedy=remedy)

@@ -1,0 +1,207 @@
+"""`pyswarm compose run`: plan a service as `up` does, and deploy it as a one-off job, which one_off.py follows."""
+
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import redirect_stdout
+from functools import partial
+from typing import Any, NamedTuple, TextIO
+
+import click
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.terminal import require_raw_mode
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.compose.one_off import OneOffRun
+from pyswarm.cli.commands.containers.task_streams import run_stream
+from pyswarm.cli.commands.projects.conversion import plan_conversions
+from pyswarm.cli.commands.projects.options import group_options
+from pyswarm.cli.commands.projects.planning import DeployedStack, ProjectPlan, UpOptions, plan_project
+from pyswarm.cli.commands.projects.rollout import Rollout
+from pyswarm.cli.commands.projects.up import ask_and_run, confirm_uploads
+from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.commands.stacks.request import explaining_refusals
+from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.reader import did_you_mean
+from pyswarm.cli.compose.trees import services_of
+from pyswarm.cli.projects.loading import load_project
+from pyswarm.cli.projects.mounts import Upload
+from pyswarm.cli.projects.one_off import JobOptions, beside_services, guests_of, job_of, with_overrides
+from pyswarm.cli.projects.selection import with_dependencies
+from pyswarm.cli.projects.takeover import check_own
+from pyswarm.cli.records import StackDeploy
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.spec import OneOff
+
+
+class _Prerequisites(NamedTuple):
+    """What must happen outside the event loop first, since it may ask the user. `absent` are keys of dependencies."""
+
+    absent: Sequence[str]
+    uploads: Sequence[Upload]
+
+
+@click.command(
+    cls=Command,
+    context_settings={"allow_interspersed_args": False},
+    help="Run a one-off command with a service's image, variables, networks and data. Exits with the command's status.",
+)
+@click.option("--build", is_flag=True, help="Build the image first, instead of using the deployed one")
+@click.option("--cap-add", multiple=True, metavar="NAME", help="Add a Linux capability")
+@click.option("--cap-drop", multiple=True, metavar="NAME", help="Drop a Linux capability")
+@click.option("-d", "--detach", is_flag=True, help="Run in the background, and print the job's name")
+@click.option("--entrypoint", metavar="COMMAND", help="Override the entrypoint")
+@click.option("-e", "--env", multiple=True, metavar="NAME[=VALUE]", help="Set a variable")
+@click.option(
+    "--env-from-file",
+    multiple=True,
+    type=click.File(encoding="utf-8-sig", errors="replace"),
+    help="Set variables from a file",
+)
+@click.option("-i", "--interactive/--no-interactive", default=True, help="Pass standard input on (default)")
+@click.option("-l", "--label", "labels", multiple=True, metavar="KEY=VALUE", help="Add or override a label")
+@click.option("--name", default="", metavar="NAME", help="Call the job PROJECT_NAME")
+@click.option("--no-deps", is_flag=True, help="Do not start or wait for the services that it depends on")
+@click.option("-T", "--no-tty", "--no-TTY", is_flag=True, help="No terminal (default: one if input and output are)")
+@click.option("-t", "--tty", is_flag=True, hidden=True)
+@click.option("-p", "--publish", "ports", multiple=True, metavar="PORT", help="Publish a port")
+@click.option("--pull", type=click.Choice(["always", "missing", "never"]), help="As for `up`")
+@click.option("-q", "--quiet", "--quiet-build", "--quiet-pull", is_flag=True, help="Suppress progress output")
+@click.option("--remove-orphans", is_flag=True, hidden=True)
+@click.option("--rm", is_flag=True, help="Remove the job when it ends, instead of a day later")
+@click.option("-P", "--service-ports", is_flag=True, help="Publish the service's ports, but not its routes")
+@click.option("--upload-data/--empty-data", default=None, help="Copy local data into new volumes, or not, as for `up`")
+@click.option("--use-aliases", is_flag=True, help="Answer to the service's DNS names too")
+@click.option("-u", "--user", metavar="USER", help="Run as this user name or ID")
+@click.option("-v", "--volume", "volumes", multiple=True, metavar="MOUNT", help="Add a mount; a local folder needs :ro")
+@click.option("-w", "--workdir", "working_dir", metavar="DIR", help="Working directory inside the container")
+@click.argument("key", metavar="SERVICE")
+@click.argument("command", metavar="[COMMAND [ARG...]]", nargs=-1)
+@pass_settings
+def run(settings: Settings, /, key: str, **flags: Any) -> int:
+    if flags["ports"] and flags["service_ports"]:
+        raise click.UsageError("--service-ports and --publish cannot be combined")
+    if flags["remove_orphans"]:
+        raise click.UsageError("--remove-orphans does not apply to `run`: use `pyswarm up --remove-orphans`")
+    selection = replace(group_options(), services=(key,))
+    project = load_project(selection)
+    if key not in (keys := services_of(project.tree)):
+        raise NotFound(f"no such service: {key}", remedy=did_you_mean(key, keys) or "Check the Compose file.")
+    service = stack_service_name(project.name, key)
+    job = JobOptions(
+        name=stack_service_name(project.name, flags["name"] or f"{key}-run-{SYSTEM_ENTROPY.new_id()[:8]}"),
+        one_off=OneOff(service, is_attached=not flags["detach"], auto_remove=flags["rm"]),
+        has_terminal=_has_terminal(flags),
+        reads_input=flags["interactive"],
+        use_aliases=flags["use_aliases"],
+        no_deps=flags["no_deps"],
+        guests=guests_of(project, key),
+    )
+    names = ("cap_add", "cap_drop", "command", "entrypoint", "labels", "ports", "user", "volumes", "working_dir")
+    overrides = {name: flags[name] for name in names if flags[name] not in (None, ())}
+    overrides["environment"] = _variables(project, flags["env"], flags["env_from_file"])
+    changed = with_overrides(project, key, overrides, keeps_ports=flags["service_ports"])
+    options = UpOptions(
+        services=[key],
+        no_deps=True,
+        build=flags["build"],
+        pull=flags["pull"] or "",
+        upload_data=flags["upload_data"],
+        wait=False,
+        quiet=flags["quiet"],
+    )
+    attempt = partial(_run, settings, changed, job, is_named=bool(selection.name))
+    starts_dependencies = not job.no_deps
+    while not isinstance(result := run_stream(attempt(options, starts_dependencies=starts_dependencies)), int):
+        starts_dependencies = False
+        if result.absent:
+            with redirect_stdout(sys.stderr):  # standard output is the command's alone
+                error = ask_and_run(settings, project, replace(options, services=result.absent, no_recreate=True)).error
+            if error is not None:
+                raise error
+        else:
+            options = replace(options, upload_data=confirm_uploads(result.uploads))
+    return result
+
+
+def _has_terminal(flags: Mapping[str, Any]) -> bool:
+    if flags["tty"] and flags["no_tty"]:
+        raise click.UsageError("--tty and --no-tty cannot be combined")
+    if flags["tty"] and flags["interactive"] and not flags["detach"]:
+        require_raw_mode()
+        if not sys.stdin.isatty():
+            raise click.UsageError("the input device is not a TTY: leave out --tty")
+    is_possible = sys.platform != "win32" and sys.stdin.isatty() and sys.stdout.isatty()
+    return bool(flags["tty"] or (is_possible and not flags["no_tty"]))
+
+
+def _variables(project: Project, entries: Sequence[str], files: Sequence[TextIO]) -> list[str]:
+    """A name without a value that is not set here keeps the service's value."""
+    values: dict[str, str] = {}
+    for file in files:
+        values |= parse_dot_env_exactly(file.name, file.read(), project.environment, Warnings())
+    for name, equals, value in (entry.partition("=") for entry in entries):
+        if equals or name in project.environment:
+            values[name] = value if equals else project.environment[name]
+    return [f"{name}={value}" for name, value in values.items()]
+
+
+async def _run(
+    settings: Settings,
+    project: Project,
+    job: JobOptions,
+    options: UpOptions,
+    *,
+    is_named: bool,
+    starts_dependencies: bool,
+) -> int | _Prerequisites:
+    async with connect(settings) as client:
+        options = replace(options, one_off=lambda deploy, deployed: _as_job(deploy, deployed, job)[0])
+        plan = await plan_project(settings, client, project, options)
+        if not is_named:
+            check_own(project, list(plan.deployed.specs.values()))
+        _check_folders(plan)
+        absent = _absent_dependencies(plan, project, job.one_off.service) if starts_dependencies else []
+        if absent or plan.uploads:
+            return _Prerequisites(absent, plan.uploads)
+        with redirect_stdout(sys.stderr):
+            deploy = await Rollout(settings, client, plan, options).final_deploy()
+        deploy, warnings = _as_job(deploy, plan.deployed, job)
+        echo_warnings([*plan.summary.warnings, *plan.conflicts.warnings(), *warnings])
+        with explaining_refusals(plan.request, deploy.policy):
+            changes = (await client.deploy_stack(deploy)).changes
+        service_id = next(change.id for change in changes if change.kind == "service")
+        return await OneOffRun(settings, client, job, quiet=options.quiet).follow(service_id)
+
+
+def _check_folders(plan: ProjectPlan) -> None:
+    """Raise FailedPrecondition for the questions about a project's folders that only `up` can settle."""
+    if conversion := next(
+        plan_conversions(plan.deploy.name, plan.specs, plan.deployed.rows, plan.deployed.tasks), None
+    ):
+        problem = f"service {conversion.spec.name} has a private copy of {', '.join(conversion.targets)}"
+        raise FailedPrecondition(problem, remedy="Run `pyswarm up` first, which moves it into a volume.")
+    if conflicts := plan.conflicts.undecided:
+        problem = f"both you and a program have changed {conflicts[0].name}"
+        raise FailedPrecondition(problem, remedy="Run `pyswarm up` first, which asks which version to use.")
+
+
+def _as_job(deploy: StackDeploy, deployed: DeployedStack, options: JobOptions) -> tuple[StackDeploy, list[str]]:
+    """Return the request for the job instead of its service, and warnings."""
+    (spec,) = deploy.services
+    running = [row.spec for row in deployed.rows if row.running]
+    job, warnings = beside_services(job_of(spec, options), running)
+    return replace(deploy, services=[job], recreated_services=frozenset()), warnings
+
+
+def _absent_dependencies(plan: ProjectPlan, project: Project, service: str) -> list[str]:
+    """Return the keys of the dependencies that must be started. Those that run stay as they are deployed."""
+    needed = with_dependencies(plan.request.parsed.services, [service]) - {service}
+    present = {row.spec.name for row in plan.deployed.rows if row.desired or row.spec.schedule is not None}
+    absent = needed - {name for name in present if not plan.deployed.states[name].has_stopped}
+    return [key for key in services_of(project.tree) if stack_service_name(project.name, key) in absent]

@@ -1,0 +1,104 @@
+"""The job of `compose run` runs at most once, stays out of its stack's deployments, and is removed in the end."""
+
+import pytest
+from lib.builders import a_service_spec
+from lib.world import World
+from msgspec.structs import replace
+
+from pyswarm.common.specs.content_policy import ContentPolicy
+from pyswarm.manager.core.operations.stacks import apply_stack
+from pyswarm.manager.core.orchestrator import jobs
+from pyswarm.manager.store.changes import Update
+from pyswarm.proto.errors import AlreadyExists
+from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
+from pyswarm.proto.model.spec import ContainerSpec, Mount, OneOff, ReplicatedJob, SecretSpec, ServiceSpec
+from pyswarm.proto.model.states import MountType
+
+LABELS = {STACK_LABEL: "shop"}
+WEB = replace(a_service_spec("shop_web"), labels=LABELS)
+
+
+def one_off(name: str = "shop_run", *, auto_remove: bool = False, mounts: tuple[Mount, ...] = ()) -> ServiceSpec:
+    spec = a_service_spec(name, job=ReplicatedJob(), container=ContainerSpec("web:1", mounts=mounts))
+    task = replace(spec.task_template, one_off=OneOff("shop_web", auto_remove=auto_remove))
+    return replace(spec, labels=LABELS, task_template=task)
+
+
+def world_of(nodes: int) -> World:
+    world = World(nodes=nodes)
+    for node in list(world.snapshot.nodes()):
+        features = (*node.description.features, "one-off-tasks")
+        world.apply([Update(replace(node, description=replace(node.description, features=features)))])
+    return world
+
+
+def deploy(world: World, spec: ServiceSpec, *, prune: bool = False, password: bytes = b"1") -> None:
+    plan, _ = apply_stack(
+        world.snapshot,
+        "shop",
+        [spec],
+        payloads=[SecretSpec("shop_password", LABELS, password)],
+        policy=ContentPolicy(rotated_secrets=frozenset({"shop_password"})),
+        prune=prune,
+        new_id=world.new_id,
+        hooks=(),
+    )
+    world.apply(plan.changes)
+
+
+def pass_time(world: World, seconds: float) -> None:
+    end = world.clock.now() + seconds
+    while (before := world.clock.now()) < end:
+        if world.round(not_after=end) is None or world.clock.now() == before:
+            world.clock.advance(end - before)
+
+
+def test_it_changes_no_deployment_or_secret_and_is_no_orphan():
+    world = world_of(1)
+    deploy(world, WEB)
+    record = world.snapshot.stack("shop")
+    deploy(world, one_off(), password=b"2")
+    assert world.snapshot.stack("shop") == record
+    assert [secret.spec.data for secret in world.snapshot.secrets_named("shop_password")] == [b"1"]
+    deploy(world, WEB, prune=True)
+    assert world.snapshot.service_by_name("shop_run") is not None
+    with pytest.raises(AlreadyExists):
+        deploy(world, one_off())
+
+
+def test_neither_a_drain_nor_an_update_runs_it_again():
+    world, spec = world_of(2), one_off()
+    world.create(spec)
+    world.round()
+    (task,) = world.tasks("shop_run")
+    assert task.node_id
+    world.drain(task.node_id)
+    pass_time(world, 100)
+    world.update(replace(spec, task_template=replace(spec.task_template, force_update=1)))
+    pass_time(world, 100)
+    assert [other.id for other in world.tasks("shop_run")] == [task.id]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "auto_remove", "seconds"),
+    [
+        (1, True, jobs.ONE_OFF_REMOVAL_SECONDS),
+        (1, False, jobs.ONE_OFF_KEPT_SECONDS),
+        (0, False, jobs.ONE_OFF_START_SECONDS),
+    ],
+)
+def test_it_is_removed_after_it_has_ended_or_if_it_never_starts(nodes: int, auto_remove: bool, seconds: float):
+    world = world_of(nodes)
+    world.create(one_off(auto_remove=auto_remove))
+    pass_time(world, seconds - 1)
+    assert world.snapshot.service_by_name("shop_run") is not None
+    pass_time(world, 50)
+    assert world.snapshot.service_by_name("shop_run") is None
+
+
+def test_only_the_first_to_use_a_volume_records_its_node():
+    world = world_of(2)
+    for name in ("shop_first", "shop_second"):
+        world.create(one_off(name, auto_remove=True, mounts=(Mount(MountType.VOLUME, "shop_data", "/data"),)))
+        pass_time(world, 200)
+    assert [home.id for home in world.snapshot.all(VolumeHome)] == ["shop_first.1"]
