@@ -30,6 +30,7 @@ EXAMPLES: Mapping[str, str] = {
     "compose pull": "pyswarm compose pull db",
     "compose build": "pyswarm compose build --pull web",
     "compose config": "pyswarm compose config --services",
+    "compose version": "pyswarm compose version",
     "compose watch": "pyswarm compose watch web",
     "alerts": "pyswarm alerts",
     "metrics": "pyswarm metrics --listen 127.0.0.1:9324",

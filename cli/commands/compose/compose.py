@@ -24,11 +24,28 @@ _LAZY = {
     "build": Lazy(".compose.images:build", "Build the services' images, for the next `up`."),
     "config": Lazy(".compose.config:config", "Check the Compose files, and print them merged and interpolated."),
     "watch": Lazy(".compose.watch:watch", "Run `up`, and again whenever the project's files change."),
+    "version": Lazy(".version:version", "Show the client and server versions."),
 }
+_ALTERNATIVES = {
+    "create": "`pyswarm compose build` and `pull` prepare a deploy, and `up --dry-run` shows it.",
+    "rm": "`pyswarm compose down` removes the project, and `pyswarm service rm` one service.",
+    "kill": "Use `pyswarm compose stop`, or send a signal with `pyswarm compose exec SERVICE kill -SIGNAL 1`.",
+    "scale": "Use `pyswarm compose up --scale SERVICE=NUM`.",
+    "push": "The cluster stores the images that it builds, and needs no registry.",
+    **dict.fromkeys(("port", "images"), "`pyswarm compose ps` shows ports and images."),
+    **{verb: f"Use `pyswarm service {verb} PROJECT_SERVICE`." for verb in ("attach", "stats", "top")},
+    "events": "Use `pyswarm events`.",
+}
+"""Hints for the verbs of Docker Compose that this group lacks."""
 
 
 class _ComposeGroup(CommandGroup, Command):
     """Its own options have Docker's syntax too."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in _ALTERNATIVES and not ctx.resilient_parsing:
+            raise click.UsageError(f"`pyswarm compose` has no command {cmd_name}\n{_ALTERNATIVES[cmd_name]}", ctx)
+        return super().get_command(ctx, cmd_name)
 
 
 @click.group(cls=_ComposeGroup, lazy=_LAZY, help="Manage a Compose project, with the commands of Docker Compose.")

@@ -1,13 +1,16 @@
 """`pyswarm compose logs`: the stream of `service logs` for several services, with Compose's prefixes."""
 
+import asyncio
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import click
 
-from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.compose.selection import find_tasks, index_option, select, services_argument
 from pyswarm.cli.commands.projects.options import group_options
@@ -15,19 +18,21 @@ from pyswarm.cli.commands.services.logs import read_logs, run_until_end, tail_op
 from pyswarm.cli.commands.shared import echo_stderr, log_time_options, tail_count
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.projects.members import Member, members_of
-from pyswarm.cli.records import TaskList
+from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.logs import prefixed_lines, write_chunks
 from pyswarm.cli.view.services.project_containers import current_task, replica_name, replicas_of
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.dedicated_task import unwrapping_task_group
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.log_deduplication import chunks_of
-from pyswarm.proto.errors import NotFound
+from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1.logs_pb2 import LogOptions
 
+_POLL_SECONDS: Final = 2.0
 _COLORS: Final = ("cyan", "yellow", "green", "magenta", "blue")
 
 
@@ -63,13 +68,27 @@ def logs(
         async with connect(settings) as client:
             members, tasks = await find_tasks(client, selection)
             if not members:
-                echo_stderr(f"No such service of project {selection.stack} is deployed.")
+                echo_stderr(f"Project {selection.stack} has no such service deployed.")
                 return
             names = _LogNames(members, tasks, index=index, is_tail=options.tail >= 0, has_color=has_color)
-            service_ids = list({member.row.service.id for member in members})
-            async for message, known in read_logs(client, service_ids, [], tasks, options):
-                if (prefix := names.prefix(message.task_id, message.container, known)) is None:
-                    continue
+            show, ids = partial(print_services, client, names, tasks), {member.row.service.id for member in members}
+            if not options.follow:
+                await show(list(ids), options)
+                return
+            async with unwrapping_task_group() as group:
+                # A stream ends when one of its services is removed, so each has its own.
+                for id in ids:
+                    group.create_task(show([id], options))
+                if not services:
+                    async for row in _added_services(client, selection.stack):
+                        names.members += members_of(selection.stack, [row])
+                        group.create_task(show([row.service.id], LogOptions(follow=True, tail=-1, in_pieces=True)))
+
+    async def print_services(
+        client: ControlClient, names: _LogNames, tasks: TaskList, ids: Sequence[str], options: LogOptions
+    ) -> None:
+        async for message, known in read_logs(client, ids, [], tasks, options):
+            if (prefix := names.prefix(message.task_id, message.container, known)) is not None:
                 for chunk in chunks_of(message):
                     time = f"{rfc3339_micros(chunk.timestamp)} " if timestamps else ""
                     # Compose prints both streams to standard output.
@@ -78,13 +97,25 @@ def logs(
     run_until_end(print_lines, options)
 
 
+async def _added_services(client: ControlClient, stack: str) -> AsyncIterator[ServiceRow]:
+    """Yield the services that are added to the stack from now on, until it has none."""
+    rows = await client.services(stack=stack)
+    while rows:
+        known = {row.service.id for row in rows}
+        await asyncio.sleep(_POLL_SECONDS)
+        with suppress(Unavailable):  # the log streams report an outage that lasts
+            rows = await client.services(stack=stack)
+        for row in (row for row in rows if row.service.id not in known):
+            yield row
+
+
 class _LogNames:
     """Decides which containers' lines are shown, and under which name."""
 
     def __init__(
         self, members: Sequence[Member], tasks: TaskList, *, index: int, is_tail: bool, has_color: bool
     ) -> None:
-        self._members = members
+        self.members = list(members)
         self._has_color = has_color
         self._prefixes: dict[tuple[str, str], str | None] = {}
         self._colors: dict[str, str] = {}
@@ -113,7 +144,7 @@ class _LogNames:
 
     def _name(self, task: Task, container: str, replica: str) -> str:
         """Containers that are no service of the file, such as `pre_start` steps, are shown with their service."""
-        selected = [member for member in self._members if member.row.service.id == task.service_id]
+        selected = [member for member in self.members if member.row.service.id == task.service_id]
         row, own = selected[0].row, [member.key for member in selected if container in ("", member.container)]
         is_of_another = not own and any(other.container == container for other in members_of(row.service.stack, [row]))
         if is_of_another or self._only_replica not in ("", replica):

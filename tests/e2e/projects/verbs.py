@@ -4,6 +4,7 @@ import json
 import shlex
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +19,7 @@ from lib.project_lab import BUSYBOX, Developer
 
 pytestmark = pytest.mark.timeout(500)
 
+IN_TERMINAL = f"{sys.executable} -c 'import pty, sys; pty.spawn(sys.argv[1:])'"
 LONG = "a.service-with-a-name-that-is-much-too-long-for-a-single-label"
 
 
@@ -91,8 +93,8 @@ def test_ps_logs_exec_and_cp_find_replicas_sidecars_and_long_names(cluster: Clus
         assert developer.ok("compose", "-p", name, "exec", key, "sh", "-c", "echo $WHO") == f"{key}\n"
     result = shell(developer, "echo in | pyswarm compose exec -T -e TOKEN web sh -c 'cat; echo $TOKEN; exit 7'")
     assert (result.returncode, result.stdout, "task" in result.stderr) == (7, "in\nfrom-dot-env\n", False)
-    assert "/dev/pts/" in shell(developer, "script -qec 'pyswarm compose exec web tty' /dev/null").stdout
-    assert "not a tty" in shell(developer, "script -qec 'pyswarm compose exec -T web tty' /dev/null").stdout
+    assert "/dev/pts/" in shell(developer, f"{IN_TERMINAL} pyswarm compose exec web tty").stdout
+    assert "not a tty" in shell(developer, f"{IN_TERMINAL} pyswarm compose exec -T web tty").stdout
     assert "is not running container #3" in developer.fails("compose", "exec", "--index", "3", "web", "true")
     developer.ok("compose", "cp", "note.txt", "web:/copy.txt")
     for task_id in developer.ok("compose", "ps", "-q", "web").split():
@@ -105,11 +107,16 @@ def test_ps_logs_exec_and_cp_find_replicas_sidecars_and_long_names(cluster: Clus
         cluster.until(lambda: "web-2" in log.read_text(), "the first lines")
         developer.ok("service", "scale", f"{name}_web=3")
         cluster.until(lambda: "| hello" in log.read_text().partition("web-3")[2], "the new task's lines")
+        services["web"]["scale"], services["added"] = 4, service("late")
+        del services["step"]
+        up(developer, services, "--remove-orphans")
+        cluster.until(lambda: "| late-error" in log.read_text(), "the new service's lines")
+        cluster.until(lambda: "| hello-error" in log.read_text().partition("web-4")[2], "lines after a removal")
 
     viewer = cluster.pyswarm("user", "create", f"viewer-{name}", "--role=viewer", "--credentials").strip()
     for words in (("stop",), ("restart", "web"), ("exec", "web", "true")):
         assert "viewer" in developer.laptop.fails("compose", "-p", name, *words, PYSWARM_CREDENTIALS=viewer)
-    assert len(containers(developer, "web")) == 3
+    assert len(containers(developer, "web")) == 4
 
 
 def test_stop_start_and_restart_keep_counts_data_and_the_rollback_target(developer: Developer) -> None:
@@ -155,6 +162,19 @@ def test_stop_start_and_restart_keep_counts_data_and_the_rollback_target(develop
     assert "is unchanged" in developer.ok("compose", "up")
     developer.ok("stack", "rollback", name)
     assert developer.ok("compose", "exec", "web", "sh", "-c", "echo $VERSION") == "\n"
+
+
+def test_a_stopped_project_keeps_its_folder_and_gets_edits_only_from_up(developer: Developer) -> None:
+    developer.write({"config/settings": "one"})
+    up(developer, {"web": service("web", volumes=["./config:/config"])})
+    developer.ok("compose", "exec", "web", "sh", "-c", "echo written > /config/state")
+    developer.write({"config/settings": "two"})
+    for verbs, settings in ((("restart",), "one"), (("stop", "start"), "one"), (("stop", "up"), "two")):
+        for verb in verbs:
+            developer.ok("compose", verb)
+        assert (
+            developer.ok("compose", "exec", "web", "cat", "/config/state", "/config/settings") == f"written\n{settings}"
+        )
 
 
 def test_a_restart_or_start_that_does_not_work_fails(developer: Developer) -> None:

@@ -128,6 +128,10 @@ def test_what_cannot_apply_is_refused_by_name(pyswarm: Any, words: str) -> None:
     assert next(word for word in words.split() if word.startswith("--")) in result.err
 
 
+def test_a_missing_verb_names_its_alternative(pyswarm: Any) -> None:
+    assert "up --scale" in pyswarm.fails("compose", "scale", "web=2")
+
+
 def noticed(files: list[str]) -> set[str]:
     watched = watched_paths(load_project(ProjectOptions()), ["web", "db.main"])
     before = read_stamps(watched)
