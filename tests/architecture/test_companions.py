@@ -24,6 +24,7 @@ ALLOWED = {
         cli/dashboard/pages/services.py cli/records.py cli/view/services/service_rows.py manager/api/public.py
         manager/api/explain/events.py""",
     "host name, domain, drain delay and grace period, which are the whole task's": """
+        cli/commands/compose/lifecycle.py
         cli/commands/task_waits.py common/rules/agent_features.py manager/core/dispatcher/networks/task_names.py
         manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
     "the check of the main program, which a sidecar's does not replace": "cli/progress/watch.py",
@@ -35,7 +36,7 @@ ALLOWED = {
     "modules that go through the companions themselves": """
         cli/view/services/service_pretty.py common/clients/image_pinning.py common/docker_api/cluster/template_json.py
         cli/projects/one_off.py common/specs/differences.py common/specs/gpu_reservations.py
-        manager/core/orchestrator/updates/in_place.py""",
+        cli/view/services/project_containers.py manager/core/orchestrator/updates/in_place.py""",
 }
 
 

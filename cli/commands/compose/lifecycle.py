@@ -159,8 +159,11 @@ def _check_may_stop(
                 f"--timeout cannot extend the {grace:g} s after which service {service.spec.name} is killed",
                 remedy="Nothing was changed. Leave --timeout out, or set stop_grace_period in the Compose file.",
             )
-    if not discard_writes and (writes := run_with(connect(settings), lambda client: describe_writes(client, services))):
-        confirm_discarding(writes)
+    if not discard_writes:
+        writes = run_with(connect(settings), lambda client: describe_writes(client, services))
+        echo_warnings(writes.warnings)
+        if writes.losses:
+            confirm_discarding(writes.losses)
 
 
 async def _start_again(client: ControlClient, service: Service) -> None:

@@ -1,6 +1,7 @@
 """`pyswarm compose ps` and `ls`: list a project's containers, and the projects."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import click
@@ -27,7 +28,7 @@ _STATES: Final = ("paused", "restarting", "removing", "running", "dead", "create
 
 
 @click.command(cls=Command, help="List the project's containers.")
-@click.option("-a", "--all", "show_all", is_flag=True, help="Also show those that have exited or not yet started")
+@click.option("-a", "--all", "show_all", is_flag=True, help="Also show those that are not running, and those of `run`")
 @click.option("--status", "states", type=click.Choice(_STATES), multiple=True, help="Show only those in this state")
 @click.option("--filter", "filters", multiple=True, metavar="status=STATE", help="Same as --status")
 @click.option("--services", "only_services", is_flag=True, help="Only display service names")
@@ -52,7 +53,9 @@ def ps(
     states = (*states, *parse_filters(filters, ["status"], choices={"status": _STATES}).values("status"))
     states = states or (_STATES if show_all else ("running", "restarting"))
     selection = select(group_options(), services)
-    members, tasks = query_with(connect(settings), lambda client: find_tasks(client, selection, with_orphans=orphans))
+    members, tasks = query_with(
+        connect(settings), partial(find_tasks, selection=selection, with_orphans=orphans, one_offs=show_all)
+    )
     now = SYSTEM_CLOCK.now()
     rows = [
         container_row(history, tasks, key=member.key, container=member.container, now=now, no_trunc=no_trunc or quiet)
@@ -76,7 +79,7 @@ def ps(
 def list_projects(settings: Settings, show_all: bool, filters: Sequence[str], format_: str, quiet: bool) -> None:
     names = parse_filters(filters, ["name"])
     services = query_with(connect(settings), lambda client: client.services())
-    services = [row for row in services if row.service.stack and PROJECT_LABEL in row.spec.labels]
+    services = [row for row in services if PROJECT_LABEL in row.spec.labels and not row.spec.task_template.one_off]
     rows = [row for row in project_rows(services, with_stopped=show_all) if names.pattern("name", row["Name"])]
     if format_ == "json" and not quiet:
         click.echo(json_text(rows))

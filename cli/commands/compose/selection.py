@@ -55,16 +55,12 @@ def select(options: ProjectOptions, keys: Sequence[str] = ()) -> Selection:
     return Selection(project.name, project, keys, is_named=bool(options.name))
 
 
-async def find_members(client: ControlClient, selection: Selection) -> list[Member]:
-    """Return the selected services that are deployed. Raises like `selected_members`."""
-    return selected_members(selection, await client.services(stack=selection.stack))
-
-
 async def find_tasks(
-    client: ControlClient, selection: Selection, *, with_orphans: bool = False
+    client: ControlClient, selection: Selection, *, with_orphans: bool = False, one_offs: bool = False
 ) -> tuple[list[Member], TaskList]:
-    """Like `find_members`, with their tasks."""
-    members = selected_members(selection, await client.services(stack=selection.stack), with_orphans=with_orphans)
+    """Return the selected services that are deployed, and their tasks. Raises like `selected_members`."""
+    rows = await client.services(stack=selection.stack, one_offs=one_offs)
+    members = selected_members(selection, rows, with_orphans=with_orphans)
     ids = list({member.row.service.id for member in members})
     return members, await client.tasks(service_ids=ids) if ids else TaskList((), {}, {}, {})
 

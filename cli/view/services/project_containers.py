@@ -75,7 +75,7 @@ def container_row(
         "ID": task.id if no_trunc else task.id[:SHORT_ID],
         **dict.fromkeys(("Name", "Names"), task_name(task, tasks)),
         "Project": service.stack,
-        "Service": key,
+        "Service": key.rsplit("-run-", 1)[0] if template.one_off else key,
         "Image": spec.image if no_trunc else without_digest(spec.image),
         "Command": json.dumps(command, ensure_ascii=False),
         "CreatedAt": rfc3339_micros(task.created_at),
@@ -131,7 +131,7 @@ def project_rows(services: Sequence[ServiceRow], *, with_stopped: bool) -> list[
     """The cluster does not know where a project's files are. Compose prints N/A in that case too."""
     counts: dict[str, Counter[str]] = {}
     for row in sorted(services, key=lambda row: row.service.stack):
-        if row.running or with_stopped:
+        if row.service.stack and (row.running or with_stopped):
             counts.setdefault(row.service.stack, Counter())["running" if row.running else "exited"] += row.running or 1
     return [
         {"Name": name, "Status": ", ".join(f"{k}({n})" for k, n in sorted(states.items())), "ConfigFiles": "N/A"}

@@ -167,7 +167,8 @@ def test_stop_start_and_restart_keep_counts_data_and_the_rollback_target(develop
 def test_a_stopped_project_keeps_its_folder_and_gets_edits_only_from_up(developer: Developer) -> None:
     developer.write({"config/settings": "one"})
     up(developer, {"web": service("web", volumes=["./config:/config"])})
-    developer.ok("compose", "exec", "web", "sh", "-c", "echo written > /config/state")
+    developer.ok("compose", "run", "web", "sh", "-c", "echo written > /config/state")
+    assert [(c["Service"], c["State"]) for c in containers(developer, "-a")] == [("web", "running"), ("web", "exited")]
     developer.write({"config/settings": "two"})
     for verbs, settings in ((("restart",), "one"), (("stop", "start"), "one"), (("stop", "up"), "two")):
         for verb in verbs:
