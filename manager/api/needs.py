@@ -8,6 +8,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.caller import caller_rights, visible_part
@@ -22,7 +24,7 @@ from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import needs_pb2 as pb
 from pyswarm.proto.v1 import needs_pb2_grpc, types_pb2
@@ -61,7 +63,8 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         return pb.ListPassedOverResponse(services=services)
 
     async def ListHostFolders(self, request: pb.ListHostFoldersRequest, context: Any) -> pb.ListHostFoldersResponse:
-        specs, snapshot = _validated_specs(request.services), self._store.view
+        # The plan that follows validates the specs, and its errors name the lines of the Compose file.
+        specs, snapshot = [from_message(message, ServiceSpec) for message in request.services], self._store.view
         answers = await self._queries.survey(await asyncio.to_thread(paths_to_survey, snapshot, specs))
         return pb.ListHostFoldersResponse(folders=await asyncio.to_thread(found_folders, snapshot, specs, answers))
 
@@ -69,8 +72,13 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
 def _validated_specs(messages: Sequence[types_pb2.ServiceSpec]) -> list[ServiceSpec]:
     specs = [from_message(message, ServiceSpec) for message in messages]
     for spec in specs:
-        validate_service_spec(spec)
+        # `up` asks before it builds, so the images that it merges into volumes have no digest yet.
+        validate_service_spec(replace(spec, task_template=map_containers(spec.task_template, _without_merges)))
     return specs
+
+
+def _without_merges(container: ContainerSpec) -> ContainerSpec:
+    return replace(container, mounts=tuple(replace(m, merge_image="", merge_path="") for m in container.mounts))
 
 
 def _node_policy_warnings(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[str]:

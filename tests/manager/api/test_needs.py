@@ -189,3 +189,12 @@ async def test_a_silent_node_is_not_waited_for_when_another_has_it(monkeypatch: 
     monkeypatch.setattr(path_queries, "ROUND_SECONDS", 3600)
     async with cluster_of(n1="silent", n2="having") as ask:
         assert not await ask()
+
+
+async def test_a_project_is_checked_before_the_images_of_its_folders_are_built() -> None:
+    folder = Mount(MountType.VOLUME, "shop_dir", "/app", merge_image="shop_files")
+    spec = a_service_spec(container=ContainerSpec("registry.lab/web", mounts=(folder,)))
+    services = [to_message(spec, types_pb2.ServiceSpec)]
+    servicer = NeedsServicer(Store(), PathQueries(lambda *_: False, SYSTEM_ENTROPY), FEATURES)
+    assert not (await servicer.ListPassedOver(pb.ListPassedOverRequest(services=services), None)).services
+    assert not (await servicer.ListHostFolders(pb.ListHostFoldersRequest(services=services), None)).folders
