@@ -12,7 +12,6 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.compose.selection import find_tasks, select, services_argument
 from pyswarm.cli.commands.projects.options import group_options
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option, parse_filters, quiet_option
-from pyswarm.cli.projects.takeover import PROJECT_LABEL
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.project_containers import (
     CONTAINER_COLUMNS,
@@ -23,6 +22,7 @@ from pyswarm.cli.view.services.project_containers import (
 )
 from pyswarm.cli.view.table import json_text
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.model.objects import PROJECT_LABEL
 
 _STATES: Final = ("paused", "restarting", "removing", "running", "dead", "created", "exited")
 

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from pyswarm.common.rules.agent_features import REBOOTS
 from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.host_data import preferred_host_paths
+from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.quorum import is_current_voter, is_majority
 from pyswarm.common.rules.slot_health import STABLE_SECONDS, SlotHealth, is_ready, stable_at
@@ -184,7 +185,9 @@ def _is_stuck(slot: SlotHealth) -> bool:
 
 
 def _has_data(service: Service) -> bool:
-    has_mounts = follows_volumes(service.spec.task_template) or bool(preferred_host_paths(service.spec))
+    has_mounts = follows_volumes(service.spec.task_template) or bool(
+        preferred_host_paths(service.spec) or protected_folders(service.spec)
+    )
     return has_mounts and service.spec.mode.replicated is not None
 
 

@@ -11,11 +11,11 @@ from pyswarm.cli.projects.selection import named_services, with_dependencies
 from pyswarm.cli.projects.service_state import should_undo, state_of
 from pyswarm.cli.projects.summary import ServiceSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.summary_output import summary_text
-from pyswarm.cli.projects.takeover import MACHINE_LABEL, PROJECT_LABEL, check_takeover, with_machine_constraint
+from pyswarm.cli.projects.takeover import MACHINE_LABEL, check_takeover, with_machine_constraint
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.model.objects import TaskStatus, UpdateStatus
+from pyswarm.proto.model.objects import PROJECT_LABEL, TaskStatus, UpdateStatus
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount, PortConfig, RestartPolicy
 from pyswarm.proto.model.states import MountType, RestartCondition, StartCondition, TaskState, UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb

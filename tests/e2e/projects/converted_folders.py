@@ -1,6 +1,8 @@
 """Release 0.4.0 gave each task a private copy of a writable folder. The next `up` moves it into a volume."""
 
+import json
 import os
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +12,7 @@ from lib.cluster import Cluster
 from lib.folder_project import FolderProject, folder_service
 from lib.images.debian_image import push_to_lab
 from lib.own_node import busybox_image
-from lib.project_lab import Developer
+from lib.project_lab import BUSYBOX, Developer
 
 from pyswarm.deploy.lab.lab import Lab
 
@@ -94,3 +96,28 @@ def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
     developer.ok("down")
     developer.ok("up")
     check(edited="second")
+
+
+def test_the_host_folder_of_a_project_of_the_last_release_is_protected_after_the_upgrade(
+    old_cluster: Cluster, tmp_path: Path
+) -> None:
+    cluster, new = old_cluster, release.importable(release.REPOSITORY, tmp_path / "new")
+    admin = Developer(cluster, tmp_path / "home", "shop")
+    credentials = cluster.pyswarm("user", "create", "boss", "--role=admin", "--credentials")
+    admin.laptop.environment["PYSWARM_CREDENTIALS"] = credentials.strip()
+    with tempfile.TemporaryDirectory(dir="/var/tmp", prefix="disk-") as disk:
+        for host in cluster.up():
+            host.run("mount", "-t", "tmpfs", "disk", disk)
+        command = ["sh", "-c", "touch /data/rows; exec httpd -f"]
+        db = {"image": BUSYBOX, "command": command, "volumes": [f"{disk}:/data"], "stop_grace_period": "0s"}
+        admin.write({"compose.yaml": json.dumps({"services": {"db": db}})})
+        admin.ok("up")
+        (task,) = cluster.running("shop_db")
+        for name in ("m1", "w1"):
+            release.upgrade(new, cluster, name)
+            cluster.recover()
+        assert "is unchanged" in admin.ok("up")
+        assert [replica.id for replica in cluster.running("shop_db")] == [task.id]
+        admin.ok("node", "update", "--availability=drain", task.host)
+        cluster.until(lambda: "where it is missing or empty" in admin.ok("why", "shop_db"), "the task waits")
+        assert [host.name for host in cluster.up() if host.run("ls", disk).stdout] == [task.host]

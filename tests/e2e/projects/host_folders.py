@@ -82,6 +82,14 @@ def test_a_created_folder_keeps_its_services_through_a_drain_down_and_a_lost_dis
     admin.ok("up")
     assert cluster.lab.host(home).run("cat", f"{folder}/starts").stdout == "start\n" * 2
 
+    admin.ok("down")
+    cluster.lab.host(home).run("rm", "-r", folder)
+    assert "which is missing on node" in admin.fails("up")
+    for service in (db, f"{admin.name}_reader"):
+        admin.ok("service", "update", "--volume-policy=empty", service)
+    admin.ok("up")
+    assert hosts_with(cluster, f"{folder}/starts") == [home]
+
 
 def test_a_folder_with_content_is_found_and_no_task_starts_on_an_empty_one(
     admin: Developer, cluster: Cluster, disk: str
@@ -116,3 +124,11 @@ def test_dockers_socket_and_volumes_are_those_of_pyswarm(admin: Developer, clust
     check = "test -S /var/run/docker.sock && ls /var/lib/docker/volumes"
     assert admin.name in admin.ok("service", "exec", f"{admin.name}_tool", "sh", "-c", check)
     assert not any(hosts_with(cluster, path) for path in paths)
+
+
+def test_a_global_service_gets_the_folder_on_every_node(admin: Developer, cluster: Cluster, disk: str):
+    service = {"image": BUSYBOX, "command": "httpd -f", "volumes": [f"{disk}/logs:/logs"], "deploy": {"mode": "global"}}
+    admin.write({"compose.yaml": json.dumps({"services": {"agent": service | {"stop_grace_period": "0s"}}})})
+    admin.ok("up")
+    assert hosts_with(cluster, f"{disk}/logs") == ["m1", "w1"]
+    assert "is unchanged" in admin.ok("up")
