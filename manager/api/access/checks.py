@@ -9,7 +9,9 @@ from pyswarm.common.specs.refusals import Refusal, raise_refusals
 from pyswarm.manager.api.access.managed_objects import dns_secret_names
 from pyswarm.manager.api.access.requests import Spec, request_refusals
 from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.api.access.writes import PlanCheck
+from pyswarm.manager.core.ownership.volume_names import VolumeUse
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -52,6 +54,13 @@ def check_may_compare(rights: Rights, snapshot: Snapshot, secrets: Iterable[Secr
             changes.append(Update(secret))
     if changes:
         authorize(rights, snapshot, changes)
+
+
+def check_may_write_volume(rights: Rights, snapshot: Snapshot, name: str) -> None:
+    """Raise PermissionDenied unless the caller could mount this volume for writing."""
+    use = VolumeUse(name, "", read_only=False)
+    if not rights.is_admin and (reason := ServiceRules(rights, snapshot).volumes.mount_refusal(use)):
+        raise_refusals([Refusal("volume", name, "", reason, "Ask an admin to deploy this folder.")])
 
 
 def check_stack_request(rights: Rights, stack: str) -> None:

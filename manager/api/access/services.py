@@ -62,7 +62,7 @@ class ServiceRules:
         self._restricted_use = cache(self._find_restricted_use)
         self._restricted_specs: dict[int, bool] = {}
         self._dependents = Dependents(snapshot)
-        self._volumes = VolumeRules(rights.scope, snapshot, self._dependents, self._is_restricted)
+        self.volumes = VolumeRules(rights.scope, snapshot, self._dependents, self._is_restricted)
 
     def write_refusals(self, old: Service | None, new: Service) -> Iterator[Refusal]:
         """Yield the refusals for creating a service, or for changing one that is visible to the operator."""
@@ -76,7 +76,7 @@ class ServiceRules:
                 yield from refusals
                 return
         yield from self.restrictions(new.spec, new.ports)
-        yield from self._volumes.new_mount_refusals(old, new.spec)
+        yield from self.volumes.new_mount_refusals(old, new.spec)
 
     def change_refusals(self, service: Service) -> Iterator[Refusal]:
         """Yield a refusal if the service is restricted."""

@@ -45,7 +45,7 @@ class VolumeRules:
         self._snapshot = snapshot
         self._dependents = dependents
         self._is_restricted = is_restricted
-        self._mount_refusal = cache(self._find_mount_refusal)
+        self.mount_refusal = cache(self._find_mount_refusal)
 
     def new_mount_refusals(self, old: Service | None, spec: ServiceSpec) -> Iterator[Refusal]:
         """Yield the refusals for the mounts that `spec` adds to a service."""
@@ -54,7 +54,7 @@ class VolumeRules:
             mounted[volume.name].append(volume)
         for volume in volumes_used(spec):
             is_new = not any(use.covers(volume) for use in mounted[volume.name])
-            if is_new and (reason := self._mount_refusal(volume)):
+            if is_new and (reason := self.mount_refusal(volume)):
                 yield Refusal("service", spec.name, "mounts", reason, _REMEDY)
 
     def _find_mount_refusal(self, volume: VolumeUse) -> str:

@@ -49,4 +49,5 @@ def volumes_used(spec: ServiceSpec) -> Iterator[VolumeUse]:
             name = substitute_placeholders(mount.source, slot_values(spec.name))
         # The same placeholders may name another directory in another service.
         subpath = f"{mount.subpath} of {spec.name}" if "{{" in mount.subpath else mount.subpath
-        yield VolumeUse(name, subpath, mount.read_only, spec.task_template.fs_group)
+        # The node writes a merged image into the volume, also for a container that only reads.
+        yield VolumeUse(name, subpath, mount.read_only and not mount.merge_image, spec.task_template.fs_group)

@@ -11,7 +11,7 @@ from typing import Any, Final, Unpack
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.manager.api.access.checks import authorize, check_stack_request
+from pyswarm.manager.api.access.checks import authorize, check_may_write_volume, check_stack_request
 from pyswarm.manager.api.access.images import is_foreign
 from pyswarm.manager.api.audit.operations import name_of_node, shorten
 from pyswarm.manager.api.audit.recorder import Recorder
@@ -100,11 +100,12 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         volume = next((v for v in volumes if (v.name, v.node_id) == (query.volume, request.node_id)), None)
         if volume is None:
             raise NotFound(f"stack {request.stack} has no such volume on that node", remedy="Run the command again.")
-        # Whoever may delete a volume may learn whether a file in it has a given content.
-        authorize(rights, snapshot, rules.forget_volume(snapshot, volume.name, volume.node_id).changes)
+        is_write = bool(query.prefer_local or query.prefer_cluster or query.forgets_order)
+        if is_write or query.manifest:  # the conflicts tell whether a file has a given content
+            check_may_write_volume(rights, snapshot, volume.name)
         if volume.is_node_lost:
             raise FailedPrecondition(f"its node {volume.node_name} is down", remedy="Try again when it is back.")
-        if query.prefer_local or query.prefer_cluster or query.forgets_order:
+        if is_write:
             await self._recorder.record("volume.merge", shorten(f"{volume.node_name}/{volume.name}"))
         answer = await self._ask(volume.node_id, pb.NodeStorageQuery(folder=query))
         if not answer.HasField("folder"):
