@@ -28,7 +28,7 @@ from pyswarm.cli.projects.deployed_merges import deployed_merges, undeployed_edi
 from pyswarm.cli.projects.host_folders import find_folders, plan_folders, with_folder_notes
 from pyswarm.cli.projects.image_volumes import container_origins, image_volume_rows
 from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
-from pyswarm.cli.projects.mounts import MountKind, Upload, fetch_deployed
+from pyswarm.cli.projects.mounts import DeployedMounts, MountKind, Upload, fetch_deployed
 from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.previews import with_free_ports, with_own_names
 from pyswarm.cli.projects.renewed_volumes import Generations, with_current_names
@@ -122,6 +122,7 @@ class ProjectPlan:
     kept: frozenset[str] = frozenset()
     conflicts: Conflicts = dataclasses.field(default_factory=Conflicts)
     stale_volumes: StaleVolumes = dataclasses.field(default_factory=dict)
+    deployed_mounts: DeployedMounts = dataclasses.field(default_factory=DeployedMounts)
 
     @property
     def selected(self) -> frozenset[str]:
@@ -196,7 +197,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     flag = "--force-recreate" if options.force_recreate else "--renew-anon-volumes" * options.renew_anon_volumes
     restarted = _restart_reasons(deployed, services, forced=dict.fromkeys(named, flag) if flag else {})
     # A service that gets other files merges them anyway.
-    merges = {spec.name: merges_of(spec.task_template) for spec in services}
+    merges = {spec.name: merges_of(spec.task_template) for spec in services if spec.name not in kept}
     unchanged = [row for row in deployed.rows if merges.get(row.spec.name) == merges_of(row.spec.task_template)]
     stale = stale_volumes(unchanged, deployed.tasks, deployed_mounts) if changes_services else {}
     restarted = {name: f"{volumes[0].name} has other files" for name, volumes in stale.items()} | restarted
@@ -249,6 +250,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         frozenset(kept),
         conflicts,
         stale,
+        deployed_mounts,
     )
 
 

@@ -281,7 +281,9 @@ class Rollout:
     async def _restore_files(self) -> Failure | None:
         """A new step may have merged its files into a folder whose other services were not updated yet."""
         stack = await read_stack(self._client, self._stack)
-        rows = await restore_files(self._client, self._stack, stack.rows, stack.tasks)
+        rows = await restore_files(
+            self._client, self._stack, stack.rows, stack.tasks, before=self._plan.deployed_mounts
+        )
         return await self._wait([self._goal_of(row.service.id, row.spec.name, stack.states) for row in rows], None)
 
     async def _failed(self, failure: Failure, heading: str) -> Outcome:

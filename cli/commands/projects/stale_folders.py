@@ -38,11 +38,14 @@ async def allow_earlier_files(client: ControlClient, stack: str, stale: StaleVol
 
 
 async def restore_files(
-    client: ControlClient, stack: str, rows: Sequence[ServiceRow], tasks: TaskList
+    client: ControlClient, stack: str, rows: Sequence[ServiceRow], tasks: TaskList, *, before: DeployedMounts
 ) -> list[ServiceRow]:
-    """Restart the services that have stale volumes, and return them. Raises SwarmError."""
+    """Restart the services whose volumes have become stale since `before`, and return them. Raises SwarmError."""
     if not any(merges_of(row.spec.task_template) for row in rows):
         return []
+    # An earlier deploy may have left a service out. Its older files must not replace that deploy's.
+    left_out = stale_volumes(rows, tasks, before)
+    rows = [row for row in rows if row.spec.name not in left_out]
     stale = stale_volumes(rows, tasks, await fetch_deployed(client, stack))
     await allow_earlier_files(client, stack, stale)
     restarted = [row for row in rows if row.spec.name in stale]
