@@ -27,7 +27,7 @@ class FolderListing(Struct, frozen=True, kw_only=True):
     """Paths are relative to the build's context. `top` is the mounted one, or None if it does not exist.
 
     `paths` are selected by themselves, and include their parents. Of `trees`, everything is selected but the names
-    that match `skipped`. `author` is the owner and group of the project's directory.
+    that match `skipped`. `author` is the owner and group of the project's directory. For `spared`, see `Manifest`.
     """
 
     top: str | None
@@ -35,6 +35,7 @@ class FolderListing(Struct, frozen=True, kw_only=True):
     trees: Mapping[str, Origin] = {}
     skipped: tuple[str, ...] = ()
     author: tuple[int, int] = (0, 0)
+    spared: tuple[str, ...] = ()
 
     def origin_of(self, path: str) -> Origin | None:
         """Return None for a path that is not selected."""
@@ -62,7 +63,7 @@ def encode_manifest(context: Path, folder: FolderListing, entries: Sequence[pb.C
         mode = stat.S_IFLNK | 0o777 if stat.S_ISLNK(entry.mode) else entry.mode
         digest, origin = entry.link or entry.sha256[:DIGEST_BYTES], folder.origin_of(path) or Origin.TRACKED
         files[entry.path.removeprefix(top)] = FileVersion(mode, entry.size, digest, uid, gid, origin)
-    encoded = msgspec.msgpack.encode(Manifest(files, top))
+    encoded = msgspec.msgpack.encode(Manifest(files, top, tuple(map(os.fsencode, folder.spared))))
     if len(encoded) > ENCODED_BYTES_MAX:
         raise InvalidArgument(f"{context} has too many files", remedy="Mount less of it, or mount it with `:ro`.")
     return encoded

@@ -64,18 +64,22 @@ class FileVersion(Struct, frozen=True, array_like=True, gc=False):
         return stat.S_IFMT(self.mode) in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 
 
-class Manifest(Struct, frozen=True):
-    """`files` are by path below the mounted folder or file, whose own is empty. It is at `top` in the image."""
+class Manifest(Struct, frozen=True, omit_defaults=True):
+    """`files` are by path below the mounted folder or file, whose own is empty. It is at `top` in the image.
+
+    The `spared` paths are data. They are not sent, but what an earlier deploy has sent there must not be deleted.
+    """
 
     files: Mapping[bytes, FileVersion]
     top: bytes = b""
+    spared: tuple[bytes, ...] = ()
 
 
 def decode_manifest(data: bytes) -> Manifest:
     """Raises InvalidArgument."""
     try:
         manifest = msgspec.msgpack.decode(data, type=Manifest)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
         raise _invalid(str(error)) from error
     for path, version in manifest.files.items():
         parent = manifest.files.get(path.rpartition(b"/")[0])
@@ -83,6 +87,8 @@ def decode_manifest(data: bytes) -> Manifest:
             raise _invalid(f"the path {path!r} is not inside one of its directories")
         if not version.is_mergeable:
             raise _invalid(f"{path!r} is not a file, directory or link")
+        if stat.S_ISLNK(version.mode) and (not path or not version.digest or b"\0" in version.digest):
+            raise _invalid(f"{path!r} is not a valid link")
     if manifest.top and not _is_plain(manifest.top):
         raise _invalid(f"the path {manifest.top!r} is not inside its image")
     return manifest

@@ -69,7 +69,7 @@ class Folder:
         """Return the conflicts that a merge would have now."""
         with directory_descriptor(self.directory / DATA) as root:
             state = self._settled_state(root)
-            new = plan.updated_files(state, top, manifest.files, float("inf"))
+            new = plan.updated_files(state, top, manifest, float("inf"))
             return plan.plan_merge(state.files, new, _observer(root, state.files, new), state.program_wins).conflicts
 
     def merge(
@@ -77,7 +77,7 @@ class Folder:
     ) -> MergePlan:
         with directory_descriptor(self.directory / DATA) as root:
             state = self._settled_state(root)
-            old, new = state.files, plan.updated_files(state, top, manifest.files, deploy.since)
+            old, new = state.files, plan.updated_files(state, top, manifest, deploy.since)
             observe = _observer(root, old, new)
             changes = plan.plan_merge(old, new, observe, state.program_wins)
             # The folder may have been given to its container's user, who must be able to write new files too.
@@ -137,18 +137,15 @@ class Folder:
                 files.set_style(staging, name, versions[path])
             # After a power failure, a file that was renamed first could be empty, and pass for a program's.
             _sync(staging, [name for path, name in staged.items() if stat.S_ISREG(versions[path].mode)])
-            removed = set(changes.removals)
-            # A file may take the place of a directory in which the program has files too.
-            displaced = (path for path in staged if not versions[path].is_directory and _has_more(root, path, removed))
-            if overwritten := [*changes.overwritten, *displaced]:
-                keep(KeptReason.CONFLICT, root, overwritten)
+            if changes.overwritten:
+                keep(KeptReason.CONFLICT, root, changes.overwritten)
             for path in changes.removals:
                 files.remove(root, path)
             for path, name in staged.items():
                 _move_into_place(staging, name, root, path)
             for path in changes.restyled:
                 files.set_style(root, path, versions[path])
-            parents = {path.rpartition(b"/")[0] for path in (*staged, *removed, *changes.restyled)}
+            parents = {path.rpartition(b"/")[0] for path in (*staged, *changes.removals, *changes.restyled)}
             _sync(root, [path for path in parents if _is_directory(root, path)])
 
 
@@ -171,7 +168,11 @@ def _moved(path: bytes, old_top: bytes, new_top: bytes) -> bytes:
 def _observer(root: int, old: Files, new: Files) -> Observe:
     @cache
     def observe(path: bytes) -> Observed | None:
-        return files.observe(root, path, [known[path].size_bytes for known in (old, new) if path in known])
+        observed = files.observe(root, path, [known[path].size_bytes for known in (old, new) if path in known])
+        if observed is None or not observed.version.is_directory or path not in new or new[path].is_directory:
+            return observed
+        contents = {inner: observe(inner) for inner in files.paths_below(root, path) if inner != path}
+        return plan.with_contents(observed, contents, old)
 
     return observe
 
@@ -192,10 +193,6 @@ def _styled(new: FileVersion, old: FileVersion | None, actual: Observed | None, 
 def _is_directory(root: int, path: bytes) -> bool:
     observed = files.observe(root, path, ())
     return observed is not None and observed.version.is_directory
-
-
-def _has_more(root: int, path: bytes, removed: set[bytes]) -> bool:
-    return _is_directory(root, path) and not removed.issuperset(list(files.paths_below(root, path))[1:])
 
 
 def _move_into_place(staging: int, name: bytes, root: int, path: bytes) -> None:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.specs.folder_manifest import AUTHOR, FileVersion, Origin
+from pyswarm.common.specs.folder_manifest import AUTHOR, FileVersion, Manifest, Origin
 
 Files = Mapping[bytes, FileVersion]
 
@@ -80,8 +80,8 @@ def is_superseded(state: MergeState, top: bytes, deploy: Deploy) -> bool:
     return any(other.since > deploy.since and is_within(top, path) for path, other in state.deploys.items())
 
 
-def updated_files(state: MergeState, top: bytes, files: Files, since: float) -> dict[bytes, FileVersion]:
-    """Return the author's files once those of the mount at `top` are `files`."""
+def updated_files(state: MergeState, top: bytes, manifest: Manifest, since: float) -> dict[bytes, FileVersion]:
+    """Return the author's files once those of the mount at `top` are the manifest's."""
     later = [path for path, other in state.deploys.items() if other.since > since and is_within(path, top)]
 
     def is_replaced(path: bytes) -> bool:
@@ -90,8 +90,12 @@ def updated_files(state: MergeState, top: bytes, files: Files, since: float) -> 
     result = {path: old for path, old in state.files.items() if old.origin is Origin.UNTRACKED or not is_replaced(path)}
     if top in state.files:
         result[top] = state.files[top]  # the mounted path stays, also if the project lacks it
-    for path, version in files.items():
-        if is_replaced(path := b"/".join(filter(None, (top, path)))):
+    if spared := {_joined(top, path) for path in manifest.spared}:
+        for path in state.files.keys() - result.keys():
+            if not spared.isdisjoint((path, *_ancestors_of(path))):
+                result[path] = replace(state.files[path], origin=Origin.UNTRACKED)
+    for path, version in manifest.files.items():
+        if is_replaced(path := _joined(top, path)):
             result[path] = version
     # An untracked file has no place in a directory that has become a file.
     untracked = (path for path, version in result.items() if version.origin is Origin.UNTRACKED)
@@ -125,6 +129,13 @@ def settled(state: MergeState, observe: Observe) -> MergeState:
         elif not _is_same_content(old, version) or _has_style(observed.version, version):
             files[path] = version
     return replace(state, files=files, pending={})
+
+
+def with_contents(directory: Observed, contents: Mapping[bytes, Observed | None], old: Files) -> Observed:
+    """Describe a directory that a file is about to replace: it has changed if a program has written anything in it."""
+    is_changed = not all(_has_content(observed, old.get(path)) for path, observed in contents.items())
+    has_database = any(observed and observed.is_database for observed in contents.values())
+    return Observed(replace(directory.version, digest=b"changed" * is_changed), has_database)
 
 
 def changed_paths(old: Files, new: Files) -> list[bytes]:
@@ -197,6 +208,10 @@ class _Planner:
             return False
         self.overwritten += [path] if observed is not None else []
         return True
+
+
+def _joined(top: bytes, path: bytes) -> bytes:
+    return b"/".join(filter(None, (top, path)))
 
 
 def _ancestors_of(path: bytes) -> Iterator[bytes]:

@@ -88,10 +88,10 @@ def divide(source: Source, mounts: Sequence[DeclaredMount]) -> Division:
         return division
     is_all_data, is_database = is_data_directory(source, mounts), is_database_directory(source, mounts)
     markers = (entry.path for entry in source.entries if names.name_of(entry.path) in names.DATABASE_MARKERS)
-    databases = tuple(f"{path.rpartition('/')[0]}/" for path in markers if "/" in path)
-    embedded = tuple(f"{path}/" for path in embedded_data(source))
+    databases, embedded = {path.rpartition("/")[0] for path in markers}, set(embedded_data(source))
     for entry in source.entries:
-        is_in_database = is_database or entry.path.startswith(databases)
+        parents = tuple(_parents_of(entry.path))
+        is_in_database = is_database or not databases.isdisjoint(parents)
         if entry.type is FileType.SPECIAL or (is_in_database and names.is_placeholder(entry.path)):
             continue  # initdb refuses a directory that holds a .gitkeep
         if entry.is_database or names.is_journal(entry.path):
@@ -102,14 +102,16 @@ def divide(source: Source, mounts: Sequence[DeclaredMount]) -> Division:
             is_code = names.is_program(entry.path) or (names.is_settings(entry.path) and "/" not in entry.path)
             is_own = is_code and not (is_database or source.is_ignored or entry.is_ignored)
             (division.sent if is_own else division.data).append(entry)
-        elif is_in_database or f"{entry.path}/".startswith(embedded):
+        elif is_in_database or entry.path in embedded or not embedded.isdisjoint(parents):
             division.data.append(entry)
         elif entry.is_ignored and not is_needed(entry, source):
             division.omitted.append(entry)
+        elif entry.unreadable and not names.is_project_file(entry.path):
+            division.data.append(entry)  # a container that ran here under Compose has left it
+        elif entry.type is FileType.FILE and names.is_log_or_account(entry.path):
+            division.data.append(entry)
         else:
-            (
-                division.data if entry.type is FileType.FILE and names.is_log_or_account(entry.path) else division.sent
-            ).append(entry)
+            division.sent.append(entry)
     return division
 
 
@@ -119,7 +121,12 @@ def embedded_data(source: Source) -> list[str]:
         return []
     paths = {*source.expected_data, *_storage_directories(source)}
     paths |= {entry.path for entry in source.entries if entry.is_database and not entry.is_tracked}
-    return [path for path in sorted(paths) if not any(path.startswith(f"{other}/") for other in paths)]
+    return [path for path in sorted(paths) if paths.isdisjoint(_parents_of(path))]
+
+
+def _parents_of(path: str) -> Iterator[str]:
+    while path := path.rpartition("/")[0]:
+        yield path
 
 
 def _storage_directories(source: Source) -> Iterator[str]:

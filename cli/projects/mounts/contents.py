@@ -70,11 +70,7 @@ class Source(Struct, frozen=True, kw_only=True):
 
     @property
     def is_source_tree(self) -> bool:
-        return self.path == "." or self.has_manifest
-
-    @property
-    def has_manifest(self) -> bool:
-        return any(entry.path in names.MANIFESTS for entry in self.entries)
+        return self.path == "." or any(entry.path in names.MANIFESTS for entry in self.entries)
 
 
 class Sources(Struct, frozen=True):

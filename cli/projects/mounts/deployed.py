@@ -21,21 +21,25 @@ async def fetch_deployed(client: ControlClient, stack: str) -> DeployedMounts:
     mounts = tuple(mount for row in services for mount in mounts_of(row.spec.task_template) if is_named_volume(mount))
     mergeable = {mount.source for mount in mounts if mount.volume and AUTHOR_LABEL in mount.volume.labels}
     merged: dict[tuple[str, str], frozenset[str]] = {}
+    unanswered = set()
     locations = [volume for volume in volumes if is_data_volume_name(stack, volume.name)]
     statuses = await asyncio.gather(*(_status_of(client, stack, volume) for volume in locations))
     for volume, status in zip(locations, statuses, strict=True):
+        if status is None:
+            unanswered.add(volume.name)
+            continue
         if status.is_mergeable:
             mergeable.add(volume.name)
         for subpath, image in status.images.items():
             merged[volume.name, subpath] = merged.get((volume.name, subpath), frozenset()) | {image}
     names = frozenset(volume.name for volume in volumes)
-    return DeployedMounts(names, mounts, frozenset(mergeable), merged, tuple(locations))
+    return DeployedMounts(names, mounts, frozenset(mergeable), merged, tuple(locations), frozenset(unanswered))
 
 
-async def _status_of(client: ControlClient, stack: str, volume: StackVolume) -> runtime_pb2.FolderStatus:
+async def _status_of(client: ControlClient, stack: str, volume: StackVolume) -> runtime_pb2.FolderStatus | None:
     try:
         async with asyncio.timeout(_ANSWER_SECONDS_MAX):
             return await query_folder(client, stack, volume)
     except (SwarmError, TimeoutError):
         # The node is down or too old. Unless a deployed mount shows otherwise, its volume is then not overwritten.
-        return runtime_pb2.FolderStatus()
+        return None

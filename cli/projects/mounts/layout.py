@@ -194,19 +194,24 @@ class _Planner:
         is_file, has_files = is_single_file(source, mounts), divide(source, mounts).has_files
         if self._declarations.overrides.get(source.path) is MountKind.DATA:
             has_files = False
+        outer = self._sources.by_path.get(parent.path)
+        is_in_tree = outer is not None and outer.is_source_tree and parent.is_mergeable
         if not has_files:
             # A new volume would lack a state file. And a source tree's data is better backed up and moved by itself.
-            outer = self._sources.by_path.get(parent.path)
-            is_in_tree = outer is not None and outer.is_source_tree and parent.is_mergeable
             return parent.is_deployed or decision.kind is MountKind.FILES or not (is_file or is_in_tree)
         if not parent.is_mergeable:
             return self._declarations.overrides.get(source.path) is MountKind.MERGE or not _is_maintained(
                 source, mounts
             )
+        if decision.kind is MountKind.DATA:
+            return True
+        if decision.reason == PRIVATE_COPY:
+            return not any(mount.container.is_global for mount in mounts)
         # Programs do not write these for each other, and shipping them leaves the service free to run anywhere.
-        is_input = all(mount.container.spreads or names.is_config_target(mount.target) for mount in mounts)
-        is_input = _is_maintained(source, mounts) if is_file else is_input
-        return decision.kind is MountKind.DATA or not (is_input or decision.reason == PRIVATE_COPY)
+        if is_file:
+            return not _is_maintained(source, mounts)
+        is_in_tree = is_in_tree or outer is None
+        return not all(m.container.is_global or (is_in_tree and names.is_config_target(m.target)) for m in mounts)
 
     def _enclosing_volume(self, path: str) -> DataVolume | None:
         parents = [other for other in self._decisions if self._paths.below(path, other)]

@@ -16,7 +16,8 @@ class DeployedMounts(Struct, frozen=True):
     services' mounts of named volumes; such a volume may not exist yet.
 
     `mergeable` are the volumes into which files may be merged, and `merged` the images that their nodes have last
-    merged, by volume and subpath. `locations` are where the volumes of local paths are.
+    merged, by volume and subpath. `locations` are where the volumes of local paths are, and `unanswered` those of
+    them whose nodes could not be asked.
     """
 
     volumes: frozenset[str] = frozenset()
@@ -24,6 +25,7 @@ class DeployedMounts(Struct, frozen=True):
     mergeable: frozenset[str] = frozenset()
     merged: Mapping[tuple[str, str], frozenset[str]] = {}
     locations: tuple[StackVolume, ...] = ()
+    unanswered: frozenset[str] = frozenset()
 
 
 class MountKind(StrEnum):

@@ -41,6 +41,10 @@ _DATABASE_ALONE = (
     "task: in WAL mode, so are recent transactions. Before you store data, move the file into a directory such as "
     "./data, and mount that."
 )
+_UNANSWERED = (
+    "is left as it is in its volume, whose node did not answer whether it may be merged. If the node was down or busy, "
+    "run the command again to deploy your edits."
+)
 
 _Value = str | bool | Mapping[str, "_Value"]
 
@@ -183,8 +187,14 @@ class _Rewriter:
             is_included = location.subpath and (not is_shipped or paths.below(location.volume.path, mount.path))
             is_hidden = any(target == other or path_below(target, other) for other in inner_targets)
             has_files = is_shipped or self._contents.division(mount.path).has_files
+            if not is_shipped and self._is_newer(location.volume, than=self._layout.data[mount.path].volume):
+                continue  # it would hide what programs have written at this path
             if not is_included and not is_hidden and not (has_files and self._is_private(path)):
                 yield self._data_mount(mount, path, target)
+
+    def _is_newer(self, volume: DataVolume, *, than: DataVolume) -> bool:
+        """Without an override, only a release that could not merge has made a volume that is not mergeable."""
+        return volume.is_mergeable and not than.is_mergeable and than.path not in self._declarations.overrides
 
     def _is_private(self, path: str) -> bool:
         """Whether data is a server's database or logs, which must not tie `.:/app` to that server's node."""
@@ -220,9 +230,10 @@ class _Rewriter:
     def _plan_merge(self, path: str, volume: DataVolume, subpath: str) -> str | None:
         """Add the image with a path's files, and return what the plan says about it; None if it needs no image."""
         key, at = (volume.name, subpath), location_of(path, self._declarations)
-        mounted = (mount for mount in self._deployed.mounts if (mount.source, mount.subpath) == key)
+        mounted = [mount for mount in self._deployed.mounts if (mount.source, mount.subpath) == key]
         was_merged = key in self._deployed.merged or any(mount.merge_image for mount in mounted)
-        if (build := self._contents.merge_image(path, at, was_merged=was_merged)) is None:
+        was_private = any(mount.merge_path for mount in mounted)
+        if (build := self._contents.merge_image(path, at, was_merged=was_merged, was_private=was_private)) is None:
             return None
         self._builds[build.name], self._merges[key] = build, Merge(display_path(path), build.name)
         division = self._contents.division(path)
@@ -248,6 +259,8 @@ class _Rewriter:
             first_digest = deployed.volume.labels.get(SEED_DIGEST_LABEL, "") if deployed and deployed.volume else digest
             if digest not in ("", first_digest):
                 self._warn_of_changed_seed(volume, at)
+            elif digest and deployed is None and volume.name in self._deployed.unanswered:
+                self._warnings.add(at, display_path(volume.path), _UNANSWERED)
             digest = "" if volume.is_mergeable else first_digest
         elif seed := self._contents.seed(volume, at, start_empty=self._start_empty):
             self._builds[seed.build.name] = seed.build

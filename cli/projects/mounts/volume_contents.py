@@ -64,8 +64,11 @@ class VolumeContents:
             self._divisions[path] = self._divide(path)
         return self._divisions[path]
 
-    def merge_image(self, path: str, at: FilePosition, *, was_merged: bool) -> ImageBuild | None:
-        """Return None if there is nothing to merge, and no earlier file to delete. Raises InvalidStackFile."""
+    def merge_image(self, path: str, at: FilePosition, *, was_merged: bool, was_private: bool) -> ImageBuild | None:
+        """Return None if there is nothing to merge, and no earlier file to delete. Raises InvalidStackFile.
+
+        `was_private` means that the last merge was of a private copy, which may have had untracked data too.
+        """
         source, sent = self._source(path), self.division(path).sent
         if not sent and not was_merged and not self._has_chosen_access(source):
             return None
@@ -74,7 +77,10 @@ class VolumeContents:
         unreadable = tuple(f"{entry.path}/" for entry in source.entries if entry.unreadable or entry.is_database)
         directories = [p for p in embedded_data(source) if not f"{p}/".startswith(unreadable)]
         name = image_name(self._stack, f"folder-{slug(path)}-{short_hash(path)}")
-        return self._folder_image(name, source, sent, at, directories=directories)
+        spared = {entry.path for entry in self.division(path).data if entry.is_tracked or was_private}
+        unmerged = (other for other, location in self._layout.data.items() if not location.is_merged)
+        spared.update(self._sources.paths.below(other, path) for other in unmerged)
+        return self._folder_image(name, source, sent, at, directories=directories, spared=spared - {""})
 
     def seed(self, volume: DataVolume, at: FilePosition, *, start_empty: bool) -> Seed | None:
         """Return the first content of a new volume, or None if it needs none. Raises InvalidStackFile."""
@@ -146,7 +152,14 @@ class VolumeContents:
         return source.owner[0] not in (0, self._sources.author[0]) or bool(source.mode & stat.S_IWOTH)
 
     def _folder_image(
-        self, name: str, source: Source, entries: Iterable[Entry], at: FilePosition, *, directories: Iterable[str] = ()
+        self,
+        name: str,
+        source: Source,
+        entries: Iterable[Entry],
+        at: FilePosition,
+        *,
+        directories: Iterable[str] = (),
+        spared: Iterable[str] = (),
     ) -> ImageBuild:
         is_file = source.type is FileType.FILE
         context, top = (source.location.parent, source.location.name) if is_file else (source.location, "")
@@ -164,6 +177,7 @@ class VolumeContents:
             trees=trees,
             skipped=names.NEVER_SHIPPED,
             author=self._sources.author,
+            spared=tuple(sorted(spared)),
         )
         return replace(image_build(name, self._stack, context, _COPY_ALL, (), at), folder=folder)
 

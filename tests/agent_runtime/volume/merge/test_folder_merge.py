@@ -46,7 +46,7 @@ class Volume:
         self.kept: dict[str, tuple[KeptReason, object]] = {}
         self._numbers = count(1)
 
-    def deploy(self, tree, *, top="", since=None, origin=Origin.TRACKED, modes=None):
+    def deploy(self, tree, *, top="", since=None, origin=Origin.TRACKED, modes=None, **of_manifest):
         number = next(self._numbers)
         image = self.directory / f"image{number}"
         image.mkdir()
@@ -56,7 +56,8 @@ class Volume:
         with directory_descriptor(image) as root:
             versions = files.read_manifest(root, "/").files
             manifest = Manifest(
-                {p: replace(v, origin=Origin.TRACKED if v.is_directory else origin) for p, v in versions.items()}
+                {p: replace(v, origin=Origin.TRACKED if v.is_directory else origin) for p, v in versions.items()},
+                **of_manifest,
             )
             deploy = Deploy(image.name, since or number)
             return self.folder.merge(root, manifest, top.encode(), deploy, author=ME, keep=self.keep).conflicts
@@ -254,3 +255,26 @@ def test_a_manifest_cannot_name_a_path_outside_its_directories(path):
     manifest = Manifest({b"": directory, b"a": directory, b"link": link, path: FileVersion(stat.S_IFREG)})
     with pytest.raises(InvalidArgument):
         decode_manifest(msgspec.msgpack.encode(manifest))
+
+
+def test_a_link_in_place_of_a_directory_with_a_programs_files_is_a_conflict(volume):
+    volume.deploy({"uploads/.gitkeep": ""})
+    write(volume.data, {"uploads/2024/a.png": "program"})
+    volume.choose(uploads=True)
+    assert volume.deploy({"uploads": "->/mnt/uploads"}) == {b"uploads": Conflict.PROGRAM_WINS}
+    assert volume.files == {"uploads/2024/a.png": "program"}
+
+
+def test_a_directory_with_a_database_is_never_replaced(volume):
+    volume.deploy({"x/a": "1"})
+    write(volume.data, {"x/store": SQLITE})
+    assert volume.deploy({"x": "file"}) == {b"x": Conflict.DATABASE}
+    assert volume.files == {"x/store": SQLITE}
+
+
+def test_spared_paths_stay_also_in_later_deploys(volume):
+    volume.deploy({"spool/a": "1", "spool/b": "1", "store-wal": "1", "deleted": "1"})
+    write(volume.data, {"spool/a": "program"})
+    assert not volume.deploy({}, spared=(b"spool", b"store-wal"))
+    assert not volume.deploy({})
+    assert volume.files == {"spool/a": "program", "spool/b": "1", "store-wal": "1"}
