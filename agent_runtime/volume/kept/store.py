@@ -71,7 +71,9 @@ class KeptFiles:
                 return
             for parent, name in map(posixpath.split, paths):
                 with _mirrored_directory(root, files, parent) as (source, target):
-                    os.link(name, name, src_dir_fd=source, dst_dir_fd=target, follow_symlinks=False)
+                    _link_or_copy(source, target, name)
+            if os.fstat(root).st_dev != os.fstat(files).st_dev:
+                syncfs(files)
             kept = replace(self._describe(directory, origin), run_seconds=run_seconds)
             earlier = [each for each in self.all() if each.mount == kept.mount and each.origin.reason is origin.reason]
             if earlier and _are_identical(self.files_of((latest := earlier[-1]).id), directory / _FILES):
@@ -196,6 +198,15 @@ def _mirrored_directory(source_root: int, target_root: int, path: str) -> Iterat
             if is_new:
                 copy_attributes(source, target)
             yield source, target
+
+
+def _link_or_copy(source: int, target: int, name: str) -> None:
+    try:
+        os.link(name, name, src_dir_fd=source, dst_dir_fd=target, follow_symlinks=False)
+    except OSError as error:
+        if error.errno != errno.EXDEV:  # an administrator may have mounted a disk on the containers' directory
+            raise
+        copy_entry(source, target, name)
 
 
 def _are_identical(first: Path, second: Path) -> bool:

@@ -109,7 +109,7 @@ def test_refusals_come_before_any_build(cluster: Cluster, developer: Developer) 
     assert developer.name not in cluster.pyswarm("image", "ls", "--cluster")
 
 
-def test_local_data_is_uploaded_and_written_files_are_kept(developer: Developer) -> None:
+def test_local_data_is_uploaded_and_written_files_are_no_question(developer: Developer) -> None:
     script = "echo note > /www/app/note.txt; exec httpd -f -h /www"
     compose(
         developer, shell_service("web", script, "ports: ['8001:80']", "volumes: [./data:/www/data, ./app:/www/app]")
@@ -122,7 +122,7 @@ def test_local_data_is_uploaded_and_written_files_are_kept(developer: Developer)
 
     assert "is unchanged" in developer.ok("up")
     developer.write({"app/main.py": "2\n", "data/rows": "later\n"})
-    assert re.search(r"note\.txt.*pyswarm volume kept cp", developer.run("up").stderr)
+    developer.ok("up")
     assert [developer.get(developer.url(8001, path)) for path in ("/app/main.py", "/data/rows")] == ["2\n", "mine\n"]
 
 

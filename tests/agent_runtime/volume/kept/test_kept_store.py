@@ -3,6 +3,7 @@
 import os
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 from msgspec.structs import replace
@@ -83,6 +84,12 @@ def test_a_private_copy_is_linked_and_an_identical_one_renews_it(store: KeptFile
         assert [(each.id, each.origin.task_id, each.run_seconds) for each in instance.all()] == [(first.id, "t2", 60)]
     end_task(store, tmp_path, "t3", "ROWS")
     assert len(os.listdir(store.root)) == 2
+
+
+def test_a_private_copy_on_another_file_system_is_copied(store: KeptFiles) -> None:
+    with TemporaryDirectory(dir="/dev/shm") as directory:
+        end_task(store, Path(directory), "t1", "rows")
+    assert [(store.files_of(each.id) / "db").read_text() for each in store.all()] == ["rows"]
 
 
 def test_a_copy_that_was_carried_over_is_not_kept_later(store: KeptFiles, tmp_path: Path) -> None:
