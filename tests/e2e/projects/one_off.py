@@ -8,8 +8,10 @@ import signal
 import subprocess
 import termios
 
+import pytest
+from lib.awkward_app import IMAGE, awkward_stack
 from lib.cluster import Cluster, daemon_pid
-from lib.images.debian_image import push_to_lab
+from lib.images.debian_image import debian_image, push_to_lab
 from lib.own_node import busybox_image
 from lib.project_lab import BUSYBOX, Developer
 
@@ -209,3 +211,46 @@ def test_hooks_run_once_in_order_and_a_failing_one_undoes_the_deploy(cluster: Cl
     assert "post_start hook 1 exited with status 4; its output: no such table" in developer.fails("up")
     write({"command": "true", "privileged": True})
     assert "needs an admin" in developer.fails("up")
+
+
+@pytest.mark.timeout(400)
+def test_a_dump_goes_into_postgresql_and_comes_out_again(cluster: Cluster, developer: Developer) -> None:
+    image = push_to_lab(cluster.lab, debian_image(IMAGE), "awkward:1")
+    stack = awkward_stack(image, key_file=developer.folder / "key.txt", ports=[])
+    psql = "psql -XAtq -v ON_ERROR_STOP=1 -h db -U postgres"
+    hook = "until pg_isready -qh 127.0.0.1; do sleep 0.2; done; psql -h 127.0.0.1 -c 'create table seeded ()'"
+    stack["services"]["db"] |= {"post_start": [{"command": ["sh", "-c", hook]}]}
+    rows = "".join(f"{number}\n" for number in range(300_000))
+    developer.write({"key.txt": "key", "dump.sql": f"copy orders from stdin;\n{rows}\\.\n"})
+    write_project(developer, **stack)
+
+    assert shell(developer, f"pyswarm compose run --rm --entrypoint '{psql}' web < dump.sql").returncode == 0
+    assert not shell(developer, f"pyswarm compose run db {psql} -c 'table orders' -c 'table seeded' > out").returncode
+    assert (developer.folder / "out").read_text() == rows
+    assert shell(developer, f"pyswarm compose run --rm db {psql} -c 'table orders' | head -1").stdout == "0\n"
+    assert len(jobs(developer)) == 1
+
+
+def test_a_command_that_cannot_start_says_why_and_is_removed(developer: Developer) -> None:
+    step = {"image": BUSYBOX, "command": "false"}
+    services = {
+        "step": step,
+        "after": SERVER | {"depends_on": {"step": {"condition": "service_completed_successfully"}}},
+        "nowhere": SERVER | {"deploy": {"placement": {"constraints": ["node.labels.gpu==yes"]}}},
+        "hooked": SERVER | {"post_start": [{"command": "missing"}]},
+        "beside": SERVER | {"sidecars": {"proxy": {"image": BUSYBOX, "command": "missing"}}},
+    }
+    write_project(developer, services=services)
+    assert "step was given up" in developer.fails("compose", "run", "after", "true")
+    assert "no suitable node" in developer.fails("compose", "run", "nowhere", "true")
+    assert "post_start hook 1" in developer.run("compose", "run", "--rm", "hooked", "sleep", "99").stderr
+    assert "proxy" in developer.fails("compose", "run", "beside", "true")
+    assert "missing" in developer.fails("compose", "run", "-d", "--no-deps", "after", "missing")
+    assert jobs(developer) == []
+
+
+def test_ports_and_names_are_given_on_request(cluster: Cluster, developer: Developer) -> None:
+    write_project(developer, services={"web": SERVER | {"ports": ["8000:80"]}, "client": SERVER})
+    developer.ok("compose", "run", "-d", "--service-ports", "--use-aliases", "web")
+    cluster.until(lambda: bool(developer.get(developer.url(8000, "/hostname"))), "the published port")
+    developer.ok("compose", "run", "--rm", "client", "wget", "-qO-", "web/hostname")
