@@ -1,7 +1,7 @@
 """Run one task's controller against fakes and record the statuses it reports, for the agent's tests."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from lib.builders import FakeClock, a_service, a_task
@@ -70,8 +70,11 @@ class TaskHarness:
         self.running = asyncio.create_task(self.controller.run())
 
     async def until(self, state: TaskState) -> TaskStatus:
+        return await self.until_reported(lambda status: status.state >= state)
+
+    async def until_reported(self, holds: Callable[[TaskStatus], object]) -> TaskStatus:
         async with asyncio.timeout(TIMEOUT_SECONDS), self._reported:
-            await self._reported.wait_for(lambda: bool(self.reports) and self.reports[-1].state >= state)
+            await self._reported.wait_for(lambda: bool(self.reports) and holds(self.reports[-1]))
         return self.reports[-1]
 
     def desire(self, state: TaskState) -> None:

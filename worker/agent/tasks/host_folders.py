@@ -70,7 +70,10 @@ class FolderWatch:
     async def _watch(self) -> None:
         while not self._is_admitted:
             if reason := await self._obstacle():
-                self._report_wait(reason)
+                try:
+                    self._report_wait(reason)
+                except OSError as error:
+                    log.warning("failed to write a task to the journal", task=self._record.task_id, reason=error)
                 await asyncio.sleep(POLL_SECONDS)
             else:
                 await self._update()

@@ -1,20 +1,20 @@
 """The agent creates and checks a task's host folders, and maps Docker's paths."""
 
-import asyncio
-from collections.abc import AsyncIterator, Callable
+import errno
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 from lib.fakes.task_harness import TaskHarness
-from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import HostFolder, TaskStatus
+from pyswarm.proto.model.objects import HostFolder
 from pyswarm.proto.model.states import FolderState, TaskState
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import runtime_pb2, types_pb2
 from pyswarm.worker.agent.tasks import docker_paths, host_folders
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
 
 
 @pytest.fixture
@@ -32,30 +32,24 @@ def require(harness: TaskHarness, **states: FolderState) -> None:
     harness.controller.assign(harness.accepted)
 
 
-async def until(harness: TaskHarness, holds: Callable[[TaskStatus], object]) -> None:
-    async with asyncio.timeout(TIMEOUT_SECONDS):
-        while not (harness.reports and holds(harness.reports[-1])):  # noqa: ASYNC110
-            await asyncio.sleep(0.002)
-
-
 async def test_a_missing_folder_is_created_and_its_content_reported(harness: TaskHarness, tmp_path: Path):
     folder = tmp_path / "data/db"
     require(harness, **{str(folder): FolderState.MISSING})
     harness.start()
     assert (await harness.until(TaskState.RUNNING)).folders == (HostFolder(str(folder), FolderState.EMPTY),)
     (folder / "rows").touch()
-    await until(harness, lambda status: status.folders[0].state is FolderState.FILLED)
+    await harness.until_reported(lambda status: status.folders[0].state is FolderState.FILLED)
     (folder / "rows").unlink()
-    await until(harness, lambda status: status.folders[0].state is FolderState.EMPTY)
+    await harness.until_reported(lambda status: status.folders[0].state is FolderState.EMPTY)
 
 
 async def test_a_task_waits_for_content_and_creates_nothing_meanwhile(harness: TaskHarness, tmp_path: Path):
     folder, other = tmp_path / "db", tmp_path / "other"
     require(harness, **{str(other): FolderState.MISSING, str(folder): FolderState.FILLED})
     harness.start()
-    await until(harness, lambda status: "which is missing on node host1" in status.err)
+    await harness.until_reported(lambda status: "which is missing on node host1" in status.err)
     (folder / "lost+found").mkdir(parents=True)
-    await until(harness, lambda status: "which is empty on node host1" in status.err)
+    await harness.until_reported(lambda status: "which is empty on node host1" in status.err)
     assert (harness.reports[-1].state, other.exists()) == (TaskState.READY, False)
     (folder / "rows").touch()
     assert not (await harness.until(TaskState.RUNNING)).err
@@ -64,9 +58,24 @@ async def test_a_task_waits_for_content_and_creates_nothing_meanwhile(harness: T
 async def test_a_waiting_task_stops_without_a_report_about_the_folder(harness: TaskHarness, tmp_path: Path):
     require(harness, **{str(tmp_path / "db"): FolderState.FILLED})
     harness.start()
-    await until(harness, lambda status: status.err)
+    await harness.until_reported(lambda status: status.err)
     harness.desire(TaskState.SHUTDOWN)
     assert not (await harness.until(TaskState.SHUTDOWN)).folders
+
+
+async def test_a_full_disk_does_not_end_the_wait(harness: TaskHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    require(harness, **{str(tmp_path / "db"): FolderState.EMPTY})
+    write, failures = harness.journal.write, [OSError(errno.ENOSPC, "full")]
+
+    def write_or_fail(task: AcceptedTask) -> None:
+        if task.status.err and failures:
+            raise failures.pop()
+        write(task)
+
+    monkeypatch.setattr(harness.journal, "write", write_or_fail)
+    harness.start()
+    await harness.until_reported(lambda status: "which is missing" in status.err)
+    assert not failures
 
 
 @pytest.mark.parametrize("is_unmounted", [False, True])
@@ -81,7 +90,7 @@ async def test_the_last_report_has_what_the_program_has_left(
     await harness.until(TaskState.RUNNING)
     (folder / "dump").touch()
     if is_unmounted:
-        await until(harness, lambda status: status.folders[0].state is FolderState.FILLED)
+        await harness.until_reported(lambda status: status.folders[0].state is FolderState.FILLED)
         folder.rename(tmp_path / "disk")
         folder.mkdir()
     harness.desire(TaskState.SHUTDOWN)
