@@ -93,8 +93,7 @@ class Folder:
             pending = {path: new.get(path) for path in (*changes.removals, *versions)}
             self.write_state(replace(plan.with_deploy(state, top, None), pending=pending))
             self._apply(root, changes, versions, _Source(image, manifest.top, top), keep)
-            choices = {path: choice for path, choice in state.program_wins.items() if path in new}
-            self.write_state(replace(plan.with_deploy(state, top, deploy), files=new, program_wins=choices))
+            self.write_state(replace(plan.with_deploy(state, top, deploy), files=new))
         return changes
 
     def carry_over(self, view: int, view_top: bytes, paths: Sequence[bytes], top: bytes, keep: Keep) -> bool:

@@ -18,8 +18,9 @@ _CONFIG_EXTENSIONS = _words(
     "vcl alloy acl sql cql pem crt cer key pub p12 pfx jks htpasswd htaccess"
 )
 _WEB_EXTENSIONS = _words("html htm css scss less md rst")
-_ASSET_EXTENSIONS = _words("png jpg jpeg gif svg ico webp avif woff woff2 ttf otf eot map")
-_OTHER_FILE_EXTENSIONS = _words("txt csv jar war wasm zip gz tar lock sock mmdb")
+_OTHER_FILE_EXTENSIONS = _words(
+    "png jpg jpeg gif svg ico webp avif woff woff2 ttf otf eot map txt csv jar war wasm zip gz tar lock sock mmdb log"
+)
 _CONFIG_FILES = _words("caddyfile corefile dockerfile makefile procfile gemfile crontab htpasswd authorized_keys")
 _DATABASE_EXTENSIONS = _words("db db3 sqlite sqlite3 duckdb rdb aof mdb bolt boltdb kdbx")
 
@@ -107,16 +108,9 @@ def is_certificate(path: str) -> bool:
     return extension_of(path) in ("pem", "crt", "cer", "key")
 
 
-def is_web_page(path: str) -> bool:
-    return extension_of(path) in _WEB_EXTENSIONS
-
-
-def is_asset(path: str) -> bool:
-    return extension_of(path) in _ASSET_EXTENSIONS
-
-
 def is_project_file(path: str) -> bool:
-    return (is_program(path) or is_configuration(path) or is_web_page(path)) and not is_state_file(path)
+    is_web_page = extension_of(path) in _WEB_EXTENSIONS
+    return (is_program(path) or is_configuration(path) or is_web_page) and not is_state_file(path)
 
 
 def is_database_file(path: str) -> bool:
@@ -134,8 +128,7 @@ def is_file_name(path: str) -> bool:
     """Whether a name is that of a file. `conf.d`, `data.ms` and `example.com` are not."""
     if name_of(path).lower() in (".config", ".vue", ".go"):
         return False
-    is_other = extension_of(path) in _OTHER_FILE_EXTENSIONS or extension_of(path) == "log"
-    return is_other or is_project_file(path) or is_asset(path) or is_state_file(path)
+    return extension_of(path) in _OTHER_FILE_EXTENSIONS or is_project_file(path) or is_state_file(path)
 
 
 def is_named_data(path: str) -> bool:

@@ -278,3 +278,11 @@ def test_spared_paths_stay_also_in_later_deploys(volume):
     assert not volume.deploy({}, spared=(b"spool", b"store-wal"))
     assert not volume.deploy({})
     assert volume.files == {"spool/a": "program", "spool/b": "1", "store-wal": "1"}
+
+
+def test_a_choice_for_an_added_file_outlasts_the_merge_of_another_mount(volume):
+    volume.deploy({"static/a": "1"})
+    write(volume.data, {"added": "program"})
+    volume.choose(added=True)
+    volume.deploy({"a": "2"}, top="static")
+    assert volume.deploy({"static/a": "2", "added": "author"}) == {b"added": Conflict.PROGRAM_WINS}
