@@ -197,7 +197,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     flag = "--force-recreate" if options.force_recreate else "--renew-anon-volumes" * options.renew_anon_volumes
     restarted = _restart_reasons(deployed, services, forced=dict.fromkeys(named, flag) if flag else {})
     # A service that gets other files merges them anyway.
-    merges = {spec.name: merges_of(spec.task_template) for spec in services if spec.name not in kept}
+    merges = {spec.name: merges_of(spec.task_template) for spec in services}
     unchanged = [row for row in deployed.rows if merges.get(row.spec.name) == merges_of(row.spec.task_template)]
     stale = stale_volumes(unchanged, deployed.tasks, deployed_mounts) if changes_services else {}
     restarted = {name: f"{volumes[0].name} has other files" for name, volumes in stale.items()} | restarted

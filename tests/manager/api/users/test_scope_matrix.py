@@ -160,7 +160,9 @@ NEED_VOLUMES = {
     "StackVolumes.RemoveStackVolume",
     "StackVolumes.QueryFolder",
 }
-"""tests/manager/features/volumes/test_volumes_api.py and tests/e2e/projects/data.py call them in and out of a scope."""
+"""tests/manager/features/volumes/test_volumes_api.py, tests/manager/api/access/test_folder_access.py and
+tests/e2e/projects/data.py call them in and out of a scope.
+"""
 
 NEED_BACKUPS = {
     "TargetBackups.ListBackupFiles",
