@@ -1,5 +1,6 @@
 """Rewrite a project's mounts, and describe each of them for the plan (pure)."""
 
+import posixpath
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
@@ -44,6 +45,10 @@ _DATABASE_ALONE = (
 _UNANSWERED = (
     "is left as it is in its volume, whose node did not answer whether it may be merged. If the node was down or busy, "
     "run the command again to deploy your edits."
+)
+_UNTRACKED = (
+    "is not tracked by git, so once deployed it stays in the volume, even if you delete or rename it or the deploy is "
+    "undone. `git add` it first, or ignore it if it should stay."
 )
 
 _Value = str | bool | Mapping[str, "_Value"]
@@ -239,6 +244,10 @@ class _Rewriter:
         division = self._contents.division(path)
         if division.has_files:
             self._warn_of_home_directory(path, at)
+        if (source := self._sources.by_path.get(path)) and source.is_in_repository and not source.is_ignored:
+            for entry in division.sent:
+                if is_content(entry) and not entry.is_tracked and not entry.is_ignored:
+                    self._warnings.add(at, posixpath.normpath(f"{path}/{entry.path}"), _UNTRACKED)
         reason = "your edits are merged, and what programs write stays"
         if self._seeds[volume.name][1] == _COPIED_ONCE:
             reason += "; local data is copied once"

@@ -91,6 +91,19 @@ def test_only_the_absence_of_a_tracked_or_unversioned_file_deletes_it(folder: Fo
     assert [with_git[name].origin for name in ("app.py", "new.py")] == [Origin.TRACKED, Origin.UNTRACKED]
 
 
+def test_a_new_file_that_no_later_deploy_would_delete_gets_a_warning(folder: Folder) -> None:
+    folder.write({"migrations/2.py": "x", ".env": "x", "data/a.bin": "x"})
+    assert not folder.plan(web=[".:/app"]).stack.warnings
+
+    folder.track({"migrations/1.py": "x", ".gitignore": ".env\ncompose.yaml"})
+    (warning,) = folder.plan().stack.warnings
+    assert ": migrations/2.py is not tracked by git" in warning
+    assert "(also" not in warning
+
+    folder.track({"migrations/2.py": "x"})
+    assert not folder.plan().stack.warnings
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing an owner needs root")
 def test_owners_and_modes_are_sent_but_not_the_authors_own_id(folder: Folder) -> None:
     folder.write({"uploads/": "", "open/": "", "src/a.py": "x", "pg/PG_VERSION": "16"})
