@@ -75,6 +75,7 @@ class Folder:
     def merge(
         self, image: int, manifest: Manifest, top: bytes, deploy: Deploy, *, author: tuple[int, int], keep: Keep
     ) -> MergePlan:
+        keep = partial(_keep_as_mounted, keep, top)
         with directory_descriptor(self.directory / DATA) as root:
             state = self._settled_state(root)
             old, new = state.files, plan.updated_files(state, top, manifest, deploy.since)
@@ -158,6 +159,13 @@ class _Source:
 
     def path_of(self, path: bytes) -> bytes:
         return _moved(path, self.volume_top, self.top)
+
+
+def _keep_as_mounted(keep: Keep, top: bytes, reason: KeptReason, root: int, paths: Sequence[bytes]) -> None:
+    """Name kept files as the container sees them below its mount, which is where the user puts them back."""
+    base = top if all(path.startswith(top + b"/") for path in paths) else b""
+    with closing_descriptor(files.open_beneath(root, base, os.O_RDONLY | os.O_DIRECTORY)) as directory:
+        keep(reason, directory, [_moved(path, base, b"") for path in paths])
 
 
 def _moved(path: bytes, old_top: bytes, new_top: bytes) -> bytes:

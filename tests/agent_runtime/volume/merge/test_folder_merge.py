@@ -63,8 +63,10 @@ class Volume:
             return self.folder.merge(root, manifest, top.encode(), deploy, author=ME, keep=self.keep).conflicts
 
     def keep(self, reason, root, paths):
+        directory = Path(os.readlink(f"/proc/self/fd/{root}"))
+        contents = read(directory)
         for path in map(os.fsdecode, paths):
-            self.kept[path] = reason, read(self.data / path) if path not in self.files else self.files[path]
+            self.kept[path] = reason, read(directory / path) if path not in contents else contents[path]
 
     def choose(self, **program_wins):
         choices = {name.encode(): wins for name, wins in program_wins.items()}
@@ -109,6 +111,13 @@ def test_a_choice_for_the_program_holds_for_later_deploys(volume):
     for text in "23":
         assert volume.deploy({"a": text, "b": text}) == {b"a": Conflict.PROGRAM_WINS}
         assert volume.files == {"a": "program", "b": text}
+
+
+def test_kept_files_are_named_relative_to_their_mount(volume):
+    volume.deploy({"a": "1"}, top="config")
+    write(volume.data, {"config/a": "program"})
+    volume.deploy({"a": "2"}, top="config")
+    assert volume.kept == {"a": (KeptReason.CONFLICT, "program")}
 
 
 def test_nothing_is_replaced_if_the_programs_version_cannot_be_kept(volume, monkeypatch):
