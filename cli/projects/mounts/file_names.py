@@ -38,8 +38,10 @@ DATABASE_MARKERS: Final = _words(
 )
 """Entries that a database server keeps at the top of its directory."""
 
-NEVER_SHIPPED: Final = (".git", "__pycache__", ".DS_Store", ".*.sw[op]", ".#*")
-"""Patterns for names that change without an edit, and would restart services. Each starts with `.` or `_`."""
+NEVER_SHIPPED: Final = (".git", "__pycache__", ".DS_Store", ".*.sw[op]", ".#*", "kept-" + "[0-9a-f]" * 12)
+"""Patterns for names that change without an edit, and would restart services. The last is what `volume kept cp` makes.
+Each starts with `.`, `_` or `k`.
+"""
 
 DEPENDENCY_DIRECTORIES: Final = _words(
     "node_modules bower_components .venv venv .tox .bundle .gradle .m2 .cache .mypy_cache .pytest_cache .ruff_cache "

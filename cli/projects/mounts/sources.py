@@ -185,7 +185,7 @@ def _list_directory(location: str) -> list[tuple[str, os.stat_result]] | None:
     children = []
     try:
         for name in sorted(os.listdir(location)):
-            if name[0] not in "._" or not any(fnmatchcase(name, pattern) for pattern in names.NEVER_SHIPPED):
+            if name[0] not in "._k" or not any(fnmatchcase(name, pattern) for pattern in names.NEVER_SHIPPED):
                 try:
                     children.append((name, os.lstat(f"{location}/{name}")))
                 except FileNotFoundError:

@@ -349,6 +349,7 @@ def test_the_project_directory_is_sent_without_its_data_and_ignored_files(folder
     folder.track({"app.js": "x", ".gitignore": "node_modules\ndist\n.env\n*.pem\n*.db\npg\n"})
     folder.write(dict.fromkeys(["node_modules/a/b.js", "dist/a.js", "id.pem", "app.db", "app.db-wal", "new.js"], "x"))
     folder.write({".env": "", "data/a": "x", "pg/PG_VERSION": "16", "__pycache__/a.pyc": "x"})
+    folder.write({"kept-755e28330c08/settings.ini": "x"})
     os.mkfifo(folder.path / "pipe")
 
     planned = folder.plan(web=[".:/app"], db=["./pg:/var/lib/postgresql/data"])
