@@ -25,6 +25,7 @@ lab=(
   docker-registry     # the hosts' shared registry, started by the lab
   haproxy             # the proxy for routes, copied into an image
   iproute2            # network namespaces of the hosts
+  redis-server        # the tutorial's database, copied into an image
   util-linux          # nsenter, unshare
 )
 # Every external program that `make test` and `make test-long` use. tests/lib/declared_programs.py hides all others.
@@ -72,7 +73,7 @@ tests=(
 # Only `make test-projects` needs these. It copies them into the images of its example projects.
 projects=(
   apache2 libapache2-mod-php mariadb-server php-gd php-mysql prometheus-redis-exporter python3-django python3-psycopg2
-  python3-redis redis-server wordpress
+  python3-redis wordpress
 )
 # In Debian 12, Docker's client and its builder are part of docker.io, and these packages do not exist.
 split_from_docker=(docker-buildx docker-cli)

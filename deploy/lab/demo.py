@@ -31,6 +31,11 @@ def push_proxy_image(lab: Lab) -> str:
     return _push_image(lab, PROXY_TAG, "build-proxy")
 
 
+def push_redis_image(lab: Lab) -> str:
+    """Build the tutorial's database image and push it to the lab's registry; return its reference."""
+    return _push_image(lab, "redis:lab", "build-redis")
+
+
 def _push_image(lab: Lab, reference: str, *build: str) -> str:
     command = images.command(*build, "--tag", reference, "--push", f"http://127.0.0.1:{REGISTRY_PORT}")
     result = subprocess.run(lab.switch.command(*command), capture_output=True, text=True, check=False)
@@ -63,6 +68,8 @@ def show(lab: Lab, report: Report) -> None:
     """Deploy the example and print its page and status."""
     report(f"registry: pushing {REGISTRY}/web:1")
     push_web_image(lab, "1")
+    if images.REDIS.exists():
+        report(f"registry: pushed {push_redis_image(lab)}")
     report(f"m1: pyswarm stack deploy -c {EXAMPLE.relative_to(EXAMPLE.parents[2])} {STACK}")
     deploy_web(lab)
     running = [

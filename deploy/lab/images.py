@@ -2,8 +2,8 @@
 
    python -m pyswarm.deploy.lab.images build-web --version 1 --out web.tar --tag web:1 --push http://127.0.0.1:5000
 
-Each image is one layer: Debian's statically linked busybox with its applet links, and a small site or Debian's HAProxy.
-The same input gives the same bytes, hence the same digests.
+Each image is one layer: Debian's statically linked busybox with its applet links, and a small site, or Debian's HAProxy
+or Redis. The same input gives the same bytes, hence the same digests.
 """
 
 import argparse
@@ -25,6 +25,7 @@ from typing import Any
 
 BUSYBOX = Path("/bin/busybox")
 HAPROXY = Path("/usr/sbin/haproxy")
+REDIS = Path("/usr/bin/redis-server")
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
 CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
@@ -104,6 +105,14 @@ def proxy_image(sources: Mapping[str, str] | None = None) -> Image:
     files |= {name: Path(source).read_bytes() for name, source in sources.items()}
     config = {"Cmd": ["haproxy", "-v"], "Env": ["PATH=/bin"], "User": "haproxy", "StopSignal": "SIGUSR1"}
     return build_image(files, config, compression_level=1)
+
+
+def redis_image() -> Image:
+    """Return an image of Redis for the tutorial. It keeps its data in /data. Raises OSError if Redis is missing."""
+    sources = {"bin/redis-server": str(REDIS)} | {path.lstrip("/"): path for path in shared_libraries([str(REDIS)])}
+    files = busybox_files() | {name: Path(source).read_bytes() for name, source in sources.items()}
+    server = ["redis-server", "--dir", "/data", "--appendonly", "yes", "--protected-mode", "no"]
+    return build_image(files, {"Cmd": server, "Env": ["PATH=/bin"]}, compression_level=1)
 
 
 def shared_libraries(binaries: Iterable[str]) -> set[str]:
@@ -227,13 +236,17 @@ def main() -> None:
     web = commands.add_parser("build-web", help="the web site of the examples")
     web.add_argument("--version", required=True)
     proxy = commands.add_parser("build-proxy", help="the HAProxy image that serves routes")
-    for build, tag in ((web, "web:latest"), (proxy, "haproxy:latest")):
+    redis = commands.add_parser("build-redis", help="the database of the tutorial")
+    for build, tag in ((web, "web:latest"), (proxy, "haproxy:latest"), (redis, "redis:latest")):
         build.add_argument("--out", type=Path)
         build.add_argument("--tag", default=tag)
         build.add_argument("--push", metavar="URL")
     arguments = parser.parse_args()
     try:
-        image = web_image(arguments.version) if arguments.command == "build-web" else proxy_image()
+        if arguments.command == "build-web":
+            image = web_image(arguments.version)
+        else:
+            image = proxy_image() if arguments.command == "build-proxy" else redis_image()
         if arguments.out is not None:
             write_layout(image, arguments.out, arguments.tag)
         if arguments.push:
