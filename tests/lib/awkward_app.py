@@ -3,6 +3,7 @@
 Its `web` has no health check, and no published port behind its nginx `proxy`. It needs ten seconds to start, exits if
 `db` is unreachable then, starts as root and drops privileges, and writes a SQLite database beside its settings. Its
 table is created by the step `migrate`, and `nightly` is a scheduled job. All services run one image, `IMAGE`.
+As under Compose, a folder that is mounted at `SETTINGS` must be writable for the user `USER_ID` of debian_image.py.
 """
 
 from dataclasses import replace
@@ -44,7 +45,7 @@ IMAGE = replace(
         ("/proxy.sh", _PROXY_SCRIPT),
         (f"{SETTINGS}/settings.ini", "[shop]\n"),
     ),
-    directories=(*POSTGRES.directories, "/var/lib/nginx"),
+    directories=(*POSTGRES.directories, "/var/lib/nginx", SETTINGS),
 )
 
 

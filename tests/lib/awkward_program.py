@@ -1,6 +1,7 @@
 """The program of the awkward application (awkward_app.py). It runs in a container: `web`, `migrate` or `nightly`.
 
 As `web`, `POST /ROW` stores a row in PostgreSQL, `GET /rows` lists them, and `GET /` names this version.
+`GET /starts` lists the versions that have started, from the database beside the settings, and then the settings.
 """
 
 import os
@@ -25,6 +26,10 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         if self.path == "/rows":
             self._query("select id from orders")
+        elif self.path == "/starts":
+            with closing(sqlite3.connect(SETTINGS / "sessions.db")) as sessions:
+                versions = [version for (version,) in sessions.execute("select version from starts")]
+            self._respond(200, " ".join((*versions, (SETTINGS / "settings.ini").read_text())).encode())
         else:
             self._respond(200, f"{os.environ['VERSION']} {Path('/run/secrets/key').read_text()}".encode())
 
@@ -47,11 +52,11 @@ class Handler(BaseHTTPRequestHandler):
 
 def web() -> None:
     """`FAULT` is `import` to crash before it listens, or `worker` to crash just after that."""
-    os.chown(SETTINGS, USER_ID, USER_ID)
     os.setgid(USER_ID)
     os.setuid(USER_ID)
     with closing(sqlite3.connect(SETTINGS / "sessions.db", isolation_level=None)) as sessions:
-        sessions.execute("create table if not exists sessions (id text)")
+        sessions.execute("create table if not exists starts (version text)")
+        sessions.execute("insert into starts values (?)", (os.environ["VERSION"],))
     time.sleep(IMPORT_SECONDS)
     if os.environ.get("FAULT") == "import":
         sys.exit("ModuleNotFoundError: No module named 'shop.veiws'")

@@ -1,6 +1,7 @@
 """`up` reports success only if the awkward application works."""
 
 import json
+import os
 import re
 import time
 from typing import Any
@@ -8,7 +9,7 @@ from typing import Any
 import pytest
 from lib.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
 from lib.cluster import Cluster
-from lib.images.debian_image import debian_image, push_to_lab
+from lib.images.debian_image import USER_ID, debian_image, push_to_lab
 from lib.postgres import DATA
 from lib.project_lab import BUSYBOX, Developer
 
@@ -23,15 +24,16 @@ def image(project_cluster: Cluster) -> str:
 @pytest.fixture
 def stack(developer: Developer, image: str) -> dict[str, Any]:
     developer.write({"key.txt": "key", "settings/settings.ini": "[shop]\n"})
+    os.chown(developer.folder / "settings", USER_ID, USER_ID)
     stack = awkward_stack(image, key_file=developer.folder / "key.txt", ports=[f"8001:{PORT}"])
     stack["services"]["web"]["volumes"] = [f"./settings:{SETTINGS}"]
     return stack
 
 
 def up(developer: Developer, stack: dict[str, Any], *options: str) -> tuple[int, str]:
-    """Return the exit status and the output. The settings are shipped, so the database beside them is discarded."""
+    """Return the exit status and the output."""
     developer.write({"compose.yaml": json.dumps(stack)})
-    result = developer.run("up", "--discard-writes", *options)
+    result = developer.run("up", *options)
     return result.returncode, result.stdout + result.stderr
 
 
@@ -54,6 +56,28 @@ def test_a_version_that_crashes_late_is_undone(developer: Developer, stack: dict
         assert (status, page(developer)) == (1, "200 v1 key")
         assert last_line in output
         assert "run their previous version" in output
+
+
+def test_the_database_beside_the_settings_outlives_edits_failed_updates_and_down(
+    developer: Developer, stack: dict[str, Any]
+) -> None:
+    web = stack["services"]["web"]
+    assert (up(developer, stack)[0], page(developer, "/starts")) == (0, "200 v1 [shop]")
+
+    web["environment"] = {"VERSION": "v2"}
+    developer.write({"settings/settings.ini": "[edited]\n"})
+    assert (up(developer, stack)[0], page(developer, "/starts")) == (0, "200 v1 v2 [edited]")
+
+    web["environment"] = {"VERSION": "v3", "FAULT": "import"}
+    developer.write({"settings/settings.ini": "[broken]\n"})
+    assert up(developer, stack)[0] == 1
+    assert re.fullmatch(r"200 v1 v2 (v3 )+v2 \[edited\]", page(developer, "/starts"))
+
+    developer.ok("down")
+    web["environment"] = {"VERSION": "v4"}
+    developer.write({"settings/settings.ini": "[repaired]\n"})
+    assert up(developer, stack)[0] == 0
+    assert re.fullmatch(r"200 v1 v2 (v3 )+v2 v4 \[repaired\]", page(developer, "/starts"))
 
 
 def test_a_late_crash_is_undone_by_the_run_after_one_that_did_not_wait(

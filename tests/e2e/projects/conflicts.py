@@ -48,12 +48,16 @@ def up_on_terminal(developer: Developer) -> Iterator[Running]:
 def test_without_a_terminal_nothing_changes(developer: Developer, project: FolderProject) -> None:
     before = project.tasks(), project.files("/config")
     assert "config/a.conf" in developer.run("up", "--dry-run").stderr
-    for flags in ((), ("--yes",), ("--no-wait",)):
+    for flags in ((), ("--no-wait",)):
         error = developer.fails("up", *flags)
         assert all(word in error for word in ("config/a.conf", "config/b.conf", "--prefer-local", "--prefer-cluster"))
         assert "other.conf" not in error
     assert developer.run("up", "--prefer-local", "--prefer-cluster").returncode == 2
     assert (project.tasks(), project.files("/config"), project.kept()) == (*before, [])
+
+    developer.ok("up", "--yes")
+    assert project.files("/config") == dict.fromkeys(FIRST, "author")
+    assert project.kept() == [{"a.conf": "program", "b.conf": "program"}]
 
 
 def test_a_terminal_is_asked_about_each_file(developer: Developer, project: FolderProject) -> None:

@@ -109,8 +109,8 @@ def test_refusals_come_before_any_build(cluster: Cluster, developer: Developer) 
     assert developer.name not in cluster.pyswarm("image", "ls", "--cluster")
 
 
-def test_local_data_is_uploaded_and_written_files_are_no_question(developer: Developer) -> None:
-    script = "echo note > /www/app/note.txt; exec httpd -f -h /www"
+def test_local_data_is_uploaded_only_on_request_and_once(developer: Developer) -> None:
+    script = "exec httpd -f -h /www"
     compose(
         developer, shell_service("web", script, "ports: ['8001:80']", "volumes: [./data:/www/data, ./app:/www/app]")
     )
@@ -121,9 +121,11 @@ def test_local_data_is_uploaded_and_written_files_are_no_question(developer: Dev
     assert developer.get(developer.url(8001, "/data/rows")) == "mine\n"
 
     assert "is unchanged" in developer.ok("up")
+    developer.ok("service", "exec", f"{developer.name}_web", "sh", "-c", "echo note > /www/app/note.txt")
     developer.write({"app/main.py": "2\n", "data/rows": "later\n"})
     developer.ok("up")
-    assert [developer.get(developer.url(8001, path)) for path in ("/app/main.py", "/data/rows")] == ["2\n", "mine\n"]
+    paths = ("/app/main.py", "/app/note.txt", "/data/rows")
+    assert [developer.get(developer.url(8001, path)) for path in paths] == ["2\n", "note\n", "mine\n"]
 
 
 def test_a_failed_one_time_step_keeps_its_dependents_from_being_updated(developer: Developer) -> None:
