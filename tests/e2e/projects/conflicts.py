@@ -52,7 +52,7 @@ def test_without_a_terminal_nothing_changes(developer: Developer, project: Folde
         error = developer.fails("up", *flags)
         assert all(word in error for word in ("config/a.conf", "config/b.conf", "--prefer-local", "--prefer-cluster"))
         assert "other.conf" not in error
-    assert developer.run("up", "--prefer-local", "--prefer-cluster").returncode == 2
+    assert "cannot be combined" in developer.fails("up", "--prefer-local", "--prefer-cluster")
     assert (project.tasks(), project.files("/config"), project.kept()) == (*before, [])
 
     developer.ok("up", "--yes")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -60,14 +61,17 @@ def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
     services = {
         "web": folder_service("./config:/config", "./app:/app", "./data:/data"),
         "worker": folder_service("./app:/app"),
+        "remote": folder_service("./app:/app"),
     }
-    del services["worker"]["deploy"]["placement"]
+    services["remote"]["deploy"]["placement"] = {}
     project = FolderProject(developer, services, FILES)
     developer.laptop.environment["PYTHONPATH"] = str(old)
     assert "./config:/config  shipped" in developer.ok("up", "--upload-data")
     del developer.laptop.environment["PYTHONPATH"]
     project.execute(WRITES)
     project.execute("echo worker > /app/report.txt", service="worker")
+    assert [task.host for task in cluster.running("shop_remote")] == ["m1"]
+    project.execute("echo remote > /app/remote.txt", service="remote")
     tasks, written = project.tasks(), project.files("/config")
 
     def check(*, edited: str) -> None:
@@ -79,7 +83,7 @@ def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
 
     developer.write(dict.fromkeys(("config/settings.yml", "app/main.py", "data/rows"), "second\n"))
     for host in ("m1", "w1"):
-        assert "--discard-writes" in (error := developer.fails("up")) or "upgrade" in error.lower()
+        assert "upgrade" in developer.fails("up").lower()
         release.upgrade(new, cluster, host)
         cluster.recover()
     assert "private copy" in developer.run("up", "--dry-run").stderr
@@ -88,6 +92,9 @@ def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
     result = developer.run("up")
     assert (result.returncode, "what its task has written" in result.stderr) == (0, True)
     check(edited="second")
+    # Files are not carried from one node to another.
+    assert project.kept() == [{"remote.txt": "remote"}]
+    assert re.search(r"remote\.txt.*pyswarm volume kept cp", result.stderr)
     assert "is unchanged" in developer.ok("up")
     project.crash()
     check(edited="second")

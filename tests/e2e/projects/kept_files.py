@@ -129,6 +129,7 @@ def test_the_awkward_applications_database_is_kept_when_a_deploy_is_undone(devel
     developer.write({"key.txt": "key", "settings/settings.ini": "[shop]\n"})
     stack = awkward_stack(image, key_file=developer.folder / "key.txt", ports=[f"8001:{PORT}"])
     stack["services"]["web"]["volumes"] = [private_copy("./settings", SETTINGS)]
+    (developer.folder / "settings").chmod(0o777)
     developer.write({"compose.yaml": json.dumps(stack)})
     developer.ok("up")
     stack["services"]["web"]["environment"] = {"VERSION": "v2", "FAULT": "import"}

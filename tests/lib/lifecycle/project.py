@@ -16,6 +16,8 @@ PROJECT = "project"
 DATA_VOLUME = f"{STACK}_dir.data"
 ORIGIN_FILE, FIRST_ORIGIN = "origin.txt", "the first checkout"
 """A file in `./data`, and the text that it must keep in the cluster."""
+MERGED_FILE = "tuning.conf"
+"""The author's file in `./data`. Its text is that of `db.conf`, which is shipped."""
 
 START_SCRIPT = f'VERSION="$(cat /app/version.txt) $(cat /page.txt)" exec {" ".join(PROGRAM)} web\n'
 
@@ -46,11 +48,12 @@ class Checkout:
             "app/version.txt": version,
             "page.txt": f"page-{self.page}",
             "db.conf": f"settings-{self.settings}",
+            f"data/{MERGED_FILE}": f"settings-{self.settings}",
         }
         write_files(self._folder, {**regular_files, **files})
 
     def replace_data(self, files: Mapping[str, str]) -> None:
-        """Without files, `./data` is gone."""
+        """The next `write` adds `MERGED_FILE` again."""
         if (data := self._folder / "data").exists():
             shutil.rmtree(data)
         write_files(data, files)

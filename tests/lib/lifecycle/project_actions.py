@@ -6,7 +6,7 @@ from typing import Any
 from lib.lifecycle import actions, outages, route_actions
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.ledger import Ledger
-from lib.lifecycle.project import FIRST_ORIGIN, ORIGIN_FILE
+from lib.lifecycle.project import FIRST_ORIGIN, MERGED_FILE, ORIGIN_FILE
 from lib.lifecycle.site import DATABASE, STACK, WEB, Site
 from lib.lifecycle.terminal import Outcome, Violation
 from lib.lifecycle.world import PREVIEW
@@ -29,7 +29,7 @@ _OTHER_DATA: tuple[Mapping[str, str], ...] = (
     {},
     {ORIGIN_FILE: "another checkout"},
     {ORIGIN_FILE: "a developer's database", "pg/PG_VERSION": "9", "pg/global/pg_control": "other"},
-    {ORIGIN_FILE: "source code", "main.py": "print()", "requirements.txt": ""},
+    {"main.py": "print()", "requirements.txt": ""},
 )
 
 
@@ -91,7 +91,7 @@ def down_and_up(turn: Turn) -> Outcome:
 
 
 def up_with_other_data(turn: Turn) -> Outcome:
-    """Another checkout has other files in `./data`, or no such directory. No flag lets them replace the volume's."""
+    """Another checkout has other data in `./data`, or none. No flag lets it replace the volume's."""
     _replace_data(turn)
     if turn.random.random() < 0.3:
         turn.attempt("down")
@@ -182,6 +182,7 @@ def _check_version(turn: Turn, version: tuple[str, str]) -> None:
     world, (identity, settings) = turn.world, version
     world.check_identity(identity)
     world.database_host()
-    text = world.terminal.require("service", "exec", DATABASE, "cat", "/db.conf", f"{DATA}/{ORIGIN_FILE}")
-    if text != settings + FIRST_ORIGIN:
-        raise Violation(f"the database's files have {text!r} instead of {settings!r} and {FIRST_ORIGIN!r}")
+    files = ("/db.conf", f"{DATA}/{MERGED_FILE}", f"{DATA}/{ORIGIN_FILE}")
+    text = world.terminal.require("service", "exec", DATABASE, "cat", *files)
+    if text != (expected := 2 * settings + FIRST_ORIGIN):
+        raise Violation(f"the database's files have {text!r} instead of {expected!r}")
