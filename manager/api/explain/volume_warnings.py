@@ -116,7 +116,8 @@ def _anonymous_targets(spec: ServiceSpec) -> list[str]:
 
 def _holds_dependencies(target: str, spec: ServiceSpec) -> bool:
     """Whether a volume shows the image's dependencies next to shipped code. With a name it would keep stale ones."""
-    shipped = [mount.target for mount in mounts_of(spec.task_template) if mount.type is MountType.IMAGE]
+    mounts = mounts_of(spec.task_template)
+    shipped = [mount.target for mount in mounts if mount.type is MountType.IMAGE or mount.merge_image]
     return any(target.startswith(f"{parent}/") or target.endswith("/node_modules") for parent in shipped)
 
 

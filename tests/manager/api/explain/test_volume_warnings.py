@@ -111,8 +111,11 @@ def test_anonymous_volumes_get_one_warning_whose_remedy_saves_the_present_data_f
     assert warning.index("pyswarm service cp db:/data") < warning.index("NAME:/data")
 
 
-def test_an_anonymous_volume_that_uncovers_dependencies_in_shipped_code_gets_no_warning():
-    code = replace(LOCAL, type=MountType.IMAGE, source="shop_files", target="/app")
+@pytest.mark.parametrize(
+    "fields", [{"type": MountType.IMAGE}, {"merge_image": "shop_files"}], ids=["shipped", "merged"]
+)
+def test_an_anonymous_volume_that_uncovers_dependencies_in_a_projects_code_gets_no_warning(fields):
+    code = replace(LOCAL, source="shop_files", target="/app", **fields)
     volumes = (replace(LOCAL, source="", target=path) for path in ("/app/vendor", "/opt/node_modules", "/data"))
-    (warning,) = VolumeWorld().warnings(mounting(code, *volumes, update=START_FIRST))
+    (warning,) = (text for text in VolumeWorld().warnings(mounting(code, *volumes)) if "anonymous" in text)
     assert "anonymous volume at /data is" in warning
