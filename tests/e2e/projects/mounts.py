@@ -56,9 +56,9 @@ def test_files_roll_out_and_data_stays(developer: Developer) -> None:
     assert shell("writer", "hostname") == shell("writer", "cat /data/host")
 
     developer.ok("down")
-    developer.write({"notes/index.html": "now it looks like a web site"})
+    developer.write({"notes/index.html": "added\n"})
     developer.ok("up")
-    assert shell("web", "cat /notes/* /acme.json /app/data/first /app/app.db") == "note\nkey\nwritten\nrowsmore"
+    assert shell("web", "cat /notes/* /acme.json /app/data/first /app/app.db") == "note\nadded\nkey\nwritten\nrowsmore"
 
 
 SEEDED = f"""
