@@ -51,7 +51,7 @@ def test_every_decider_has_a_shape() -> None:
         finally:
             sys.setprofile(None)
     missing = [f"{d.__module__}.{d.__name__}" for d in deciders() if d.__code__ not in reached]
-    assert missing == [], "give each a shape in tests/lib/shapes"
+    assert not missing, f"give each a shape in tests/lib/shapes: {missing}"
 
 
 def deciders() -> Iterator[Any]:

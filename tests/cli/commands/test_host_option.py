@@ -32,7 +32,7 @@ ON_THIS_MACHINE = (
 THROUGH_MANAGERS = (
     "volume backup", "volume cancel", "volume discard", "volume forget", "volume history", "volume move",
     "volume restore", "volume target", "volume update", "volume verify", "volume ls", "volume inspect", "volume rm",
-    "volume snapshot", "volume failover", "volume protect", "volume unprotect",
+    "volume snapshot", "volume failover", "volume protect", "volume unprotect", "volume kept",
 )  # fmt: skip
 
 

@@ -86,9 +86,12 @@ EndpointSpec: mode
 ExternalCA: protocol url ca_certificate_pem certificate_pem key_pem
 FileTarget: name uid gid signal
 FloatingStatus: address lan_address problem remedy
+FolderHome: stack
 GenericResource: kind name
 HealthConfig: test headers
 Hold: why remedy
+Hook: command dir env user
+HostFolder: path node_id node_name
 HostCertificate: issuer error remedy settings_digest order_error
 Incident: rule subject_kind subject_id subject_name stack summary command effect_rules notified_at resolution_due
 Invitation: secret_digest
@@ -99,7 +102,7 @@ LogDriver: name options
 Login: password identity_token registry_token
 ManagedVolume: node_id node_name former_node_ids verify_error sealed_by
 ManagerStatus: raft_id addr
-Mount: target propagation subpath tmpfs_options seed_image
+Mount: target propagation subpath tmpfs_options seed_image merge_image merge_path
 Move: why
 NetworkReference: aliases options ready_aliases task_aliases
 NetworkSpec: labels driver options ipam_options
@@ -110,6 +113,7 @@ NodeDescription: failed_reboot_id
 NodeSpec: name labels
 NodeStatus: message addr
 NodeTrust: agent_bundle_digest agent_issuer_digest manager_bundle_digest manager_issuer_digest
+OneOff: service
 OperationVolume: repository backup_id new_copy_id old_copy_id displaced_copy_id
 PendingJob: node_id snapshot_id
 Placement: constraints preferences affinities
@@ -133,6 +137,7 @@ RouteOptions: redirect allow backend
 Scale: reason
 SecretReference: variable
 SecretSpec: name labels template_driver
+Service: pulled_images
 ServiceSpec: name labels
 StoredLogin: registry repository
 Subnet: subnet ip_range gateway aux_addresses

@@ -82,6 +82,8 @@ EXAMPLES: dict[type, dict[str, Any]] = {
         **dict.fromkeys(("read_only", "no_copy", "rslave", "non_recursive", "read_only_non_recursive"), True),
         **dict.fromkeys(("create_source", "create_subpath", "in_memory", "writable"), True),
         "seed_image": "registry.test/seed",
+        "merge_image": "registry.test/files",
+        "merge_path": "/src",
         "type": MountType.TMPFS,
         "source": "/other",
         "target": "/other",
@@ -100,7 +102,9 @@ ELSEWHERE: dict[type, set[str]] = {
     Mount: {"exclusive", "single_node", "volume"},
 }
 MOUNT_TYPES = {
-    **dict.fromkeys(("no_copy", "subpath", "create_subpath", "seed_image"), MountType.VOLUME),
+    **dict.fromkeys(
+        ("no_copy", "subpath", "create_subpath", "seed_image", "merge_image", "merge_path"), MountType.VOLUME
+    ),
     **dict.fromkeys(("tmpfs_size_bytes", "tmpfs_options"), MountType.TMPFS),
     "in_memory": MountType.TASK,
     "writable": MountType.IMAGE,

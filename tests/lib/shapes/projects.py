@@ -1,0 +1,55 @@
+"""Shapes for Compose projects: host folders, stopped services, and access to merged volumes and kept files."""
+
+from functools import partial
+
+from lib.builders import a_revision, a_service
+from lib.shapes.parts import Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
+from msgspec.structs import replace
+
+from pyswarm.common.rules.agent_features import HOST_FOLDERS
+from pyswarm.manager.api.access.checks import check_may_write_volume
+from pyswarm.manager.api.access.relay import check_kept_files_permitted
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.explain.host_folders import found_folders, paths_to_survey
+from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service
+from pyswarm.proto.model.spec import ContainerSpec, Mount
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.v1.needs_pb2 import PathQueryResult
+from pyswarm.proto.v1.runtime_pb2 import KeptFilesRequest
+
+
+def _service(name: str, mount: Mount) -> Service:
+    service = a_service(name, container=ContainerSpec("app:1", mounts=(mount,)))
+    return replace(service, spec=replace(service.spec, labels={STACK_LABEL: "shop", PROJECT_LABEL: "shop"}))
+
+
+@shape(found_folders, "every node has a replica, and the host folder")
+def _(size: int) -> Work:
+    service = _service("shop_db", Mount(MountType.BIND, "/mnt/db", "/data"))
+    places = [replace(node, description=replace(node.description, features=(HOST_FOLDERS,))) for node in nodes(size)]
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
+    answers = {node.id: PathQueryResult() for node in places}
+    return lambda: (paths_to_survey(snapshot, [service.spec]), found_folders(snapshot, [service.spec], answers))
+
+
+@shape(reconcile_stopped, "all replicas still run")
+def _(size: int) -> Work:
+    service, places = replace(a_service("web"), is_stopped=True), nodes_for(size)
+    return reconciled(service, places, replicas(service, size, places))
+
+
+def _sharing(size: int) -> list[Service]:
+    return [_service(f"shop_web{number}", Mount(MountType.VOLUME, "shop_dir", "/app")) for number in range(size)]
+
+
+@shape(check_may_write_volume, "every service mounts the volume")
+def _(size: int) -> Work:
+    return partial(check_may_write_volume, Rights(UserRole.OPERATOR), snapshot_of(_sharing(size)), "shop_dir")
+
+
+@shape(check_kept_files_permitted, "every service mounts one volume")
+def _(size: int) -> Work:
+    request = KeptFilesRequest(stack="shop", service="shop_web0")
+    return partial(check_kept_files_permitted, Rights(UserRole.OPERATOR), snapshot_of(_sharing(size)), request)
