@@ -60,6 +60,12 @@ def awaited_folder(task: Task) -> str:
     return reason.args["path"] if reason.code == ReasonCode.HOST_FOLDER else ""
 
 
+def lacked_folder(task: Task) -> str:
+    """Return the host folder because of which a task was withdrawn from its node, or ""."""
+    reason = task.stop_reason
+    return reason.args["path"] if reason is not None and reason.code == ReasonCode.HOST_FOLDER else ""
+
+
 def has_created_folder(task: Task) -> bool:
     """Whether the task uses a folder that `up` has created, and so is tied to its node."""
     return any(folder.is_created for folder in task.status.folders)

@@ -9,10 +9,10 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.manager.api.explain.host_paths import NODES_QUERIED_MAX
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX, awaited_volume_nodes
-from pyswarm.manager.core.scheduler.mounts.folder_placement import FolderGroup, tried_nodes
+from pyswarm.manager.core.scheduler.mounts.folder_placement import FolderGroup
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
-from pyswarm.manager.core.volumes.host_folders import ProjectFolders
+from pyswarm.manager.core.volumes.host_folders import ProjectFolders, project_folders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list, reattach_command
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -71,14 +71,14 @@ def folder_remedies(snapshot: Snapshot, service: Service, tasks: Iterable[Task])
     waiting = [task for task in tasks if awaited_folder(task) or _waits_for_node(task)][:TASKS_MAX]
     if not waiting or not protected_folders(spec):
         return ()
-    folders, advice = ProjectFolders(snapshot, spec), list[str]()
-    group = FolderGroup(VolumeLocations(snapshot), folders, spec)
+    folders, advice = project_folders(snapshot, spec), list[str]()
+    group = FolderGroup(VolumeLocations(snapshot), spec)
     for task in waiting:
         if path := awaited_folder(task):
             advice += _steps(snapshot, spec, folders.find(spec, task.slot, path) or HostFolder(path), task.node_id)
         elif (route := group.route(task.slot)) is not None and not awaited_volume_nodes(snapshot, (task,)):
             advice += _steps(snapshot, spec, route.home, "")
-            if tried := [name_of_node(snapshot, id) for id in tried_nodes(snapshot, task)]:
+            if tried := [name_of_node(snapshot, id) for id in group.tried_nodes(task)]:
                 advice.append(
                     f"If the nodes should share the folder, mount it on {name_list(tried)}, where it is missing or "
                     f"empty. Then run `pyswarm service update --force {spec.name}`."

@@ -15,7 +15,7 @@ from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
-from pyswarm.manager.core.volumes.host_folders import ProjectFolders
+from pyswarm.manager.core.volumes.host_folders import project_folders
 from pyswarm.manager.core.volumes.locations import (
     is_pinned_to_data,
     keeps_data,
@@ -27,7 +27,7 @@ from pyswarm.manager.core.volumes.relocation import data_node, relocation_of
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.objects import HostFolder, Node, Revision, Service, Task, VolumeHome
+from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
 
@@ -50,15 +50,16 @@ def required_volumes_on(snapshot: Snapshot, node_id: str) -> dict[str, RequiredV
 
 def with_required_folders(snapshot: Snapshot, task: Task, revision: Revision) -> Task:
     """Return the task as its node gets it. Until it starts, the requirements follow what its predecessor reports."""
-    service = snapshot.service(task.service_id) if mounts_of(revision.task_template) and task.is_live else None
+    is_admitted = task.state >= TaskState.STARTING and task.status.folders
+    if is_admitted or not task.is_live or not mounts_of(revision.task_template):
+        return task
+    service = snapshot.service(task.service_id)
     if service is None or not protected_folders(service.spec) or not can_store(snapshot, "TaskStatus.folders"):
         return task
     node = snapshot.node(task.node_id)
     if node is None or HOST_FOLDERS not in node.description.features:
         return task
-    if task.state >= TaskState.STARTING and task.status.folders:
-        return replace(task, required_folders=tuple(HostFolder(folder.path) for folder in task.status.folders))
-    folders, paths = ProjectFolders(snapshot, service.spec), data_folders(revision.task_template)
+    folders, paths = project_folders(snapshot, service.spec), data_folders(revision.task_template)
     return replace(
         task, required_folders=tuple(folders.requirement(service.spec, task.slot, p, node.id) for p in paths)
     )

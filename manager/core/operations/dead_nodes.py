@@ -11,7 +11,7 @@ from pyswarm.manager.core.operations.nodes import remove_node, volume_operation_
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
-from pyswarm.manager.core.volumes.host_folders import ProjectFolders
+from pyswarm.manager.core.volumes.host_folders import project_folders
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data, local_volumes
 from pyswarm.manager.core.volumes.relocation import placed_at, relocation_of
 from pyswarm.manager.store.changes import Plan, Update
@@ -89,7 +89,7 @@ def _service_with_data(snapshot: Snapshot, node: Node) -> str:
 
 
 def _waits_for_folder(snapshot: Snapshot, service: Service, node: Node) -> bool:
-    folders = ProjectFolders(snapshot, service.spec).locate(service.spec, 1) if protected_folders(service.spec) else ()
+    folders = project_folders(snapshot, service.spec).locate(service.spec, 1) if protected_folders(service.spec) else ()
     return any(folder.node_id == node.id for folder in folders)
 
 

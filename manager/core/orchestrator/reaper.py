@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.host_folders import lacked_folder
 from pyswarm.manager.core.orchestrator.slots import age_key, slot_key
 from pyswarm.manager.core.tasks.conditions import counts_as_attempt, is_node_fault
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -117,6 +118,7 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
             dead.setdefault(slot_key(service, task), []).append(task)
     excess = obsolete
     filled = {slot_key(service, task) for task in tasks if task.is_live}
+    unstarted = {slot_key(service, task) for task in tasks if task.state < TaskState.STARTING and task.is_live}
     for key, members in dead.items():
         members.sort(key=age_key, reverse=True)
         # An empty slot keeps its last task, which records that the restart policy allows no further attempt. The last
@@ -126,5 +128,8 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
             # Tasks that do not count as restart attempts must not push those that do out of the history.
             counted = {task.id for task in list(filter(counts_as_attempt, members))[: attempts + 1]}
             expired = [task for task in expired if task.id not in counted]
+        if key in unstarted:
+            # Without these, the slot would try the nodes that lack its host folder again and again.
+            expired = [t for t in expired if not (lacked_folder(t) and t.spec_version == service.spec_version)]
         excess += expired
     return sorted(excess, key=lambda t: t.id)

@@ -5,8 +5,9 @@ what `up` found before the first start. `scheduler/mounts/folder_placement.py` c
 """
 
 import math
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from itertools import chain
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -33,18 +34,40 @@ class Observation(NamedTuple):
     folder: HostFolder
 
 
+def project_folders(snapshot: Snapshot, spec: ServiceSpec) -> "ProjectFolders":
+    """Return the folders of a stored service's project. All tasks and nodes share one reading of a snapshot."""
+    by_stack, stack = _projects_of(snapshot), project_stack(spec)
+    if stack not in by_stack:
+        by_stack[stack] = ProjectFolders(snapshot, spec)
+    return by_stack[stack]
+
+
+@lru_cache(maxsize=1)
+def _projects_of(_snapshot: Snapshot) -> dict[str, "ProjectFolders"]:
+    return {}
+
+
 class ProjectFolders:
     """The folders of the stack to which `spec` belongs. That service need not exist yet."""
 
     def __init__(self, snapshot: Snapshot, spec: ServiceSpec) -> None:
         self._snapshot = snapshot
         self.services = snapshot.found_by(Service, "project", project_stack(spec))
-        self._observations: defaultdict[str, list[Observation]] = defaultdict(list)
         self._own: dict[tuple[str, str], HostFolder] = {}
-        for observation in sorted(self._observe(spec), key=attrgetter("at")):
-            folder = _with_current_node(snapshot, observation.folder)
-            self._observations[folder.path].append(observation._replace(folder=folder))
-            self._own[observation.user, folder.path] = folder
+        self._used: dict[str, list[HostFolder]] = {}
+        self._found: dict[str, list[HostFolder]] = {}
+        """By path, oldest first: what tasks have reported, and what `up` has found."""
+        self._states: dict[tuple[str, str], FolderState] = {}
+        self._created: set[tuple[str, str]] = set()
+        for _, user, seen in sorted(self._observe(spec), key=attrgetter("at")):
+            self._own[user, seen.path] = folder = _with_current_node(snapshot, seen)
+            (self._used if user else self._found).setdefault(folder.path, []).append(folder)
+            # The newest report counts, whoever made it: one service may empty what another has filled. What `up` has
+            # found never lowers the state, since a disk may not have been mounted.
+            if folder.state is FolderState.FILLED or (user and folder.state):
+                self._states[folder.path, folder.node_id] = folder.state
+            if folder.is_created:
+                self._created.add((folder.path, folder.node_id))
 
     def locate(self, spec: ServiceSpec, slot: int) -> list[HostFolder]:
         """Return those of the slot's folders that a node is known to have."""
@@ -52,24 +75,18 @@ class ProjectFolders:
 
     def find(self, spec: ServiceSpec, slot: int, path: str) -> HostFolder | None:
         """Return the slot's own folder, or else that of the project's other tasks, unless constraints exclude it."""
-        folder, observations = self._own.get((volume_location_id(spec.name, slot), path)), self._observations[path]
-        if folder is None:
-            ranked = sorted(observations, key=lambda item: bool(item.user))[::-1]
-            folder = next((item.folder for item in ranked if self.allows(spec, item.folder.node_id)), None)
-        if folder is None:
+        others = chain(reversed(self._used.get(path, ())), reversed(self._found.get(path, ())))
+        own = self._own.get((volume_location_id(spec.name, slot), path))
+        if (folder := own or next((other for other in others if self.allows(spec, other.node_id)), None)) is None:
             return None
-        # The newest report counts, whoever made it: one service may empty what another has filled. What `up` has found
-        # never lowers the state, since a disk may not have been mounted.
-        on_node = [item for item in observations if item.folder.node_id == folder.node_id]
-        states = [item.folder.state for item in on_node if item.user or item.folder.state is FolderState.FILLED]
-        state = next(filter(None, reversed(states)), folder.state)
-        return replace(folder, state=state, is_created=any(item.folder.is_created for item in on_node))
+        place = path, folder.node_id
+        return replace(folder, state=self._states.get(place, folder.state), is_created=place in self._created)
 
     def has_used(self, spec: ServiceSpec, slot: int, path: str) -> bool:
         return (volume_location_id(spec.name, slot), path) in self._own
 
     def was_used(self, path: str) -> bool:
-        return any(item.user for item in self._observations[path])
+        return path in self._used
 
     def allows(self, spec: ServiceSpec, node_id: str) -> bool:
         """Whether the service's constraints admit a node. A removed node meets none."""

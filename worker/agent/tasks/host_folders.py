@@ -48,7 +48,7 @@ class FolderWatch:
 
     def admits(self, group: asyncio.TaskGroup) -> bool:
         """Begin to watch the folders, and return whether they are as the task needs them."""
-        if not self._record.accepted.task.required_folders:
+        if not (self._record.accepted.task.required_folders or self._record.status.folders):
             return True
         if self._watcher is None:
             self._watcher = group.create_task(self._watch(), name="host folders")

@@ -17,7 +17,7 @@ from pyswarm.manager.core.scheduler.mounts.placement import awaited_volume_nodes
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.transitions import with_desired_state
-from pyswarm.manager.core.volumes.host_folders import ProjectFolders
+from pyswarm.manager.core.volumes.host_folders import project_folders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, is_pinned_to_data, keeps_data
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.kinds import YES
@@ -84,7 +84,7 @@ class ConditionPolicy:
     def _has_folder_elsewhere(self, task: Task) -> bool:
         """Whether the task waits for a host folder that another node has. One that has vanished is awaited in place."""
         path, spec = awaited_folder(task), self._service.spec
-        folder = ProjectFolders(self._snapshot, spec).find(spec, task.slot, path) if path else None
+        folder = project_folders(self._snapshot, spec).find(spec, task.slot, path) if path else None
         return folder is not None and folder.node_id != task.node_id
 
     def _may_have_data_on_its_node(self, task: Task) -> bool:

@@ -5,18 +5,18 @@ if the task's own node does not take it, it tries others, and is withdrawn from 
 (`orchestrator/moves/node_conditions.py`). `placement.py` books the task.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import product
 from typing import Final, NamedTuple
 
+from pyswarm.common.rules.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.host_data import host_data_paths
-from pyswarm.common.rules.host_folders import FOLDER_LABEL, awaited_folder, is_within, protected_folders
+from pyswarm.common.rules.host_folders import FOLDER_LABEL, awaited_folder, is_within, lacked_folder, protected_folders
 from pyswarm.common.specs.volume_options import single_node_volumes
-from pyswarm.manager.core.volumes.host_folders import ProjectFolders, is_to_create
+from pyswarm.manager.core.volumes.host_folders import is_to_create, project_folders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, has_run, keeps_data, local_volumes
-from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import HostFolder, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState, VolumePolicy
 
@@ -35,10 +35,11 @@ class FolderRoute(NamedTuple):
 class FolderGroup:
     """The services that host folders and single-node volumes connect with `spec`. They begin on one node."""
 
-    def __init__(self, locations: VolumeLocations, folders: ProjectFolders, spec: ServiceSpec) -> None:
-        self._locations, self._folders, self._spec = locations, folders, spec
+    def __init__(self, locations: VolumeLocations, spec: ServiceSpec) -> None:
+        self._locations, self._folders, self._spec = locations, project_folders(locations.snapshot, spec), spec
+        self._histories: dict[str, dict[int, list[Task]]] = {}
         self.members: list[Service] = []
-        pending, others = [spec], list(folders.services)
+        pending, others = [spec], list(self._folders.services)
         for member in pending:
             connected = [other for other in others if other.spec.name == member.name or _share_data(member, other.spec)]
             others = [other for other in others if other not in connected]
@@ -60,8 +61,8 @@ class FolderGroup:
             is_preferred = is_tied or follows or folders.has_used(spec, slot, home.path)
             return FolderRoute(home, is_tied and may_wait, is_preferred)
         created = self.new_paths
-        node_id = next((id for id in self.node_ids() if folders.allows(spec, id)), "")
-        if not node_id or not (created or is_single):
+        node_ids = self.node_ids() if created or is_single else ()
+        if not (node_id := next((id for id in node_ids if folders.allows(spec, id)), "")):
             return None
         return FolderRoute(HostFolder((created or self.paths)[0], node_id=node_id), bool(created) and may_wait)
 
@@ -79,20 +80,38 @@ class FolderGroup:
             yield from (task.node_id for task in tasks if _is_on_its_node(task))
             yield from filter(None, [locations.booked_nodes.get(member.id)])
 
+    @cached_property
+    def checking_node_ids(self) -> frozenset[str]:
+        """An older agent would start the task without looking at the folder."""
+        nodes = self._locations.snapshot.nodes()
+        return frozenset(node.id for node in nodes if HOST_FOLDERS in node.description.features)
+
+    @cached_property
+    def first_node_ids(self) -> frozenset[str]:
+        """The nodes to which all members can follow the first."""
+        specs = [member.spec for member in self.members]
+        return frozenset(id for id in self.checking_node_ids if all(self._folders.allows(spec, id) for spec in specs))
+
+    def history(self, task: Task) -> Sequence[Task]:
+        """Return the tasks of this one's slot, oldest first."""
+        if (by_slot := self._histories.get(task.service_id)) is None:
+            by_slot = self._histories[task.service_id] = {}
+            for other in self._locations.snapshot.tasks_of_service(task.service_id):
+                by_slot.setdefault(other.slot, []).append(other)
+        return by_slot.get(task.slot, ())
+
+    def tried_nodes(self, task: Task) -> Mapping[str, str]:
+        """Return the nodes from which the slot was withdrawn since it last ran or changed, with the folder of each."""
+        tried: dict[str, str] = {}
+        for earlier in self.history(task):
+            if has_run(earlier):
+                tried.clear()
+            elif (path := lacked_folder(earlier)) and earlier.spec_version == task.spec_version:
+                tried[earlier.node_id] = path
+        return tried
+
     def _is_written(self, path: str) -> bool:
         return any(path in host_data_paths(member.spec.task_template) for member in self.members)
-
-
-def tried_nodes(snapshot: Snapshot, task: Task) -> Mapping[str, str]:
-    """Return the nodes from which the slot was withdrawn since it last ran or changed, with the folder of each."""
-    tried: dict[str, str] = {}
-    for earlier in (other for other in snapshot.tasks_of_service(task.service_id) if other.slot == task.slot):
-        reason = earlier.stop_reason
-        if has_run(earlier):
-            tried.clear()
-        elif reason is not None and reason.code == ReasonCode.HOST_FOLDER and earlier.spec_version == task.spec_version:
-            tried[earlier.node_id] = reason.args["path"]
-    return tried
 
 
 def _share_data(first: ServiceSpec, second: ServiceSpec) -> bool:

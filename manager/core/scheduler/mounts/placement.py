@@ -16,7 +16,6 @@ with single-node volumes, `single_node.py` chooses the node, and `folder_placeme
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from pyswarm.common.rules.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.host_folders import project_stack
 from pyswarm.common.rules.mount_claims import (
     Claim,
@@ -31,14 +30,13 @@ from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.scheduler.filters import READY, is_ready, refusal
 from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
-from pyswarm.manager.core.scheduler.mounts.folder_placement import TRIES_MAX, FolderGroup, tried_nodes
+from pyswarm.manager.core.scheduler.mounts.folder_placement import TRIES_MAX, FolderGroup
 from pyswarm.manager.core.scheduler.mounts.holds import VolumeHold, converted_volume_wait, start_holds
 from pyswarm.manager.core.scheduler.mounts.single_node import data_nodes, nodes_by_volume
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank, holds_resources
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
-from pyswarm.manager.core.volumes.host_folders import ProjectFolders
 from pyswarm.manager.core.volumes.locations import (
     Evidence,
     VolumeLocations,
@@ -138,7 +136,7 @@ def place_by_mounts(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[Pl
     host_data = None if service is None or tasks[0].node_id else HostDataLocations(snapshot, service.id, service.spec)
     folder_group = None
     if service is not None and not tasks[0].node_id and project_stack(service.spec):
-        folder_group = FolderGroup(locations, ProjectFolders(snapshot, service.spec), service.spec)
+        folder_group = FolderGroup(locations, service.spec)
     for task in tasks:
         placed: PlacementResult | None = None
         slot = task.slot or task.node_id
@@ -425,17 +423,16 @@ def _place_with_folders(task: Task, folder_group: FolderGroup, group: PlacementG
     """Book the task on a node that has, or may have, its host folders; or return why it waits; or else None."""
     snapshot, revision, infos = group.snapshot, group.revision, group.table.infos
     if (route := folder_group.route(task.slot)) is None:
-        return _place_first_of_group(task, folder_group, group)
-    home, tried = route.home, tried_nodes(snapshot, task)
-    earlier = (other for other in snapshot.tasks_of_service(task.service_id) if other.slot == task.slot)
-    last = next((other for other in reversed(list(earlier)) if other.node_id == home.node_id and has_run(other)), None)
+        is_free = folder_group.first_node_ids.issuperset(infos) and not folder_group.new_paths
+        return None if is_free else _book_best(task, folder_group.first_node_ids, group)
+    home, tried, history = route.home, folder_group.tried_nodes(task), folder_group.history(task)
+    last = next((other for other in reversed(history) if other.node_id == home.node_id and has_run(other)), None)
     home_node = _volume_node(snapshot, "", home.node_id, home.node_name, last)
     is_preferred = home.node_id not in tried and not route.is_required and (route.is_preferred or tried)
     if is_preferred and (placed := _place_with_host_data(task, HostData(home.node_id, frozenset(), last), group)):
         return placed
     if not route.is_required and len(tried) < TRIES_MAX:
-        # An older agent would start the task without looking at the folder.
-        checking = {id for id, info in infos.items() if HOST_FOLDERS in info.node.description.features}
+        checking = infos.keys() & folder_group.checking_node_ids
         candidates = (checking if home.node_id in checking else infos.keys()) - tried.keys()
         partners = set(folder_group.node_ids()) - {home.node_id} if route.is_preferred else set()
         if len(candidates) == len(infos) and not partners:
@@ -450,22 +447,9 @@ def _place_with_folders(task: Task, folder_group: FolderGroup, group: PlacementG
     return task, "", ReasonCode.DATA_NODE.of(node=home_node.name or home.node_id, data=data)
 
 
-def _place_first_of_group(task: Task, folder_group: FolderGroup, group: PlacementGroup) -> PlacementResult | None:
-    """Choose a node on which the group's other services can follow, if not every node is one."""
-    constraints = [text for member in folder_group.members for text in member.spec.task_template.placement.constraints]
-    suitable = [
-        id
-        for id, info in group.table.infos.items()
-        if HOST_FOLDERS in info.node.description.features and satisfies(info.node, constraints)
-    ]
-    if len(suitable) < len(group.table.infos) or folder_group.new_paths:
-        return _book_best(task, suitable, group)
-    return None
-
-
 def _book_best(task: Task, node_ids: Iterable[str], group: PlacementGroup) -> PlacementResult | None:
-    revision, table = group.revision, group.table
-    infos = [table.infos[id] for id in node_ids if not refusal(table.infos[id], revision, group.affinity_filter)]
+    candidates = filter(None, map(group.table.infos.get, node_ids))
+    infos = [info for info in candidates if not refusal(info, group.revision, group.affinity_filter)]
     if not infos:
         return None
     return group.book(task, min(infos, key=lambda info: _rank(info, group)))

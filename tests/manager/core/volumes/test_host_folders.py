@@ -15,6 +15,8 @@ from pyswarm.manager.api.explain.host_folders import found_folders
 from pyswarm.manager.core.dispatcher.assignments import assignments_of
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.leader.dirty import DirtySet
+from pyswarm.manager.core.orchestrator.reaper import reap
+from pyswarm.manager.core.volumes import host_folders
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Task, VolumeHome
@@ -248,3 +250,28 @@ def test_a_drain_warns_that_the_service_will_wait():
     )
     (warning,) = stranded_service_warnings(node, drained, tasks, list(world.snapshot.nodes()))
     assert warning.startswith(f"service db waits for its host folder {PATH} because")
+
+
+@pytest.mark.parametrize("limit", [0, 1, 2])
+def test_a_short_task_history_does_not_make_a_task_try_nodes_for_ever(limit: int):
+    world = FolderWorld(8, n1=FILLED)
+    cluster = world.snapshot.cluster
+    assert cluster is not None
+    world.apply([Update(replace(cluster, spec=replace(cluster.spec, task_history_retention_limit=limit)))])
+    world.run(project(found="filled:n1"))
+    # Real nodes are slow enough for the reaper to run between two tries.
+    world.after_round.append(lambda _: world.apply(reap(world.snapshot, world.service("db").id, now=0.0).changes))
+    world.set_availability("n1", Availability.DRAIN)
+    assert "is drained" in world.wait_reason("db")
+    world.set_availability("n1", Availability.ACTIVE)
+    assert (world.nodes_of("db"), len(world.tasks("db"))) == (["n1"], limit + 1)
+
+
+def test_the_assignments_of_many_new_replicas_read_the_project_once(monkeypatch: pytest.MonkeyPatch):
+    world, reads = FolderWorld(), []
+    world.create(project(read_only(BIND), replicas=30))
+    world.dead.update(("n1", "n2", "n3"))  # their agents start nothing
+    world.round()
+    monkeypatch.setattr(host_folders, "used_folders", lambda _, service: reads.append(service) or ())
+    assigned = [item.task for id in world.dead for item in assignments_of(world.snapshot, id).tasks.values()]
+    assert (sum(bool(task.required_folders) for task in assigned), len(reads)) == (30, 1)

@@ -43,6 +43,24 @@ async def test_a_missing_folder_is_created_and_its_content_reported(harness: Tas
     await harness.until_reported(lambda status: status.folders[0].state is FolderState.EMPTY)
 
 
+async def test_a_restarted_agent_watches_the_folders_that_it_has_reported(harness: TaskHarness, tmp_path: Path):
+    folder = tmp_path / "db"
+    require(harness, **{str(folder): FolderState.MISSING})
+    harness.start()
+    status = await harness.until(TaskState.RUNNING)
+    await harness.stop()
+    harness.accepted = replace(
+        harness.accepted, status=status, task=replace(harness.accepted.task, required_folders=())
+    )
+    harness.controller = harness.make()
+    for container in await harness.runtime.containers():
+        harness.controller.observe(container)
+    harness.start()
+    (folder / "rows").touch()
+    await harness.until_reported(lambda status: status.folders and status.folders[0].state is FolderState.FILLED)
+    assert harness.reports[-1].state is TaskState.RUNNING
+
+
 async def test_a_task_waits_for_content_and_creates_nothing_meanwhile(harness: TaskHarness, tmp_path: Path):
     folder, other = tmp_path / "db", tmp_path / "other"
     require(harness, **{str(other): FolderState.MISSING, str(folder): FolderState.FILLED})
