@@ -24,7 +24,7 @@ from pyswarm.proto.model.states import MountType
 _PYSWARM_TEMPLATE_FIELDS: Final = (
     *(f"ContainerSpec.{name}" for name in (*CONTAINER_EXTENSIONS, "Healthcheck.Headers")),
     *(f"ContainerSpec.Mounts.{name}" for name in ("Exclusive", "SingleNode", "CreateSubpath")),
-    *(f"ContainerSpec.Mounts.{name}" for name in ("Writable", "SeedImage")),
+    *(f"ContainerSpec.Mounts.{name}" for name in ("Writable", "SeedImage", "MergeImage")),
     *("MainContainer", "Companions", "FSGroup", "OneOff"),
     *(f"Networks.{name}" for name in ("ReadyAliases", "TaskAliases", "PortMap")),
     *(f"Placement.{name}" for name in ("Affinities", "Strategy", "Priority")),

@@ -85,6 +85,13 @@ def test_dockers_client_changes_the_image_and_keeps_what_it_does_not_know() -> N
     assert merged == with_mounts(replace(FILES, source="files:2"), DATA)
 
 
+def test_dockers_client_neither_sees_nor_removes_a_merged_image() -> None:
+    stored = with_mounts(replace(DATA, merge_image=f"files:1@sha256:{'1' * 64}"))
+    document = docker_spec(stored)
+    assert "MergeImage" not in document["TaskTemplate"]["ContainerSpec"]["Mounts"][0]
+    assert merge_service_update(stored, RecordingObject(document), version=(1, 48)) == stored
+
+
 def test_written_files_are_summarized() -> None:
     assert describe_written_files(WrittenFiles(tuple("abcdefg"), 9)) == "a, b, c, d, e and 4 more"
     assert describe_written_files(WrittenFiles(error="timeout")) == "unknown files, if any (timeout)"
