@@ -127,7 +127,7 @@ async def assemble(
     inventory = Inventory(SYSTEM_CLOCK)
     volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _volume_event_emitter(inventory.events), RequiredVolumes(paths))
     volumes.prepare()
-    kept_files = KeptFiles(paths.runtime / "kept-files", SYSTEM_CLOCK.now)
+    kept_files = KeptFiles(paths.kept_files, SYSTEM_CLOCK.now)
     spawner = SpawnerClient(
         paths.run / "runtime",
         paths.logs / "spawner.log",

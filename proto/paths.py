@@ -134,6 +134,11 @@ class NodePaths:
         return self.runtime / "containers"
 
     @property
+    def kept_files(self) -> Path:
+        """Exists once the node has kept any files (agent_runtime/volume/kept)."""
+        return self.runtime / "kept-files"
+
+    @property
     def volumes(self) -> Path:
         return self.runtime / "volumes"
 

@@ -156,7 +156,7 @@ class NativeMember:
             data_directory=paths.runtime,
             heartbeat_period_seconds=lambda: self._member.heartbeat_period_seconds,
             restarting_containers=restarting_containers,
-            get_kept_files=runtime.alerting_kept_files,
+            get_kept_files=partial(runtime.alerting_kept_files, paths.kept_files),
         )
         self._relay = RelayDialer(
             paths.certificates,

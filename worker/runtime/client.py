@@ -1,5 +1,6 @@
 """The runtime over gRPC: `RuntimePort` on agent_runtime's unix socket. Reconnects by itself."""
 
+import os
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
@@ -104,7 +105,10 @@ class RuntimeClient:
         request = pb.ListWrittenFilesRequest(task_id=task_id, keep=True)
         return from_message(await self.stub.ListWrittenFiles(request, timeout=WRITTEN_FILES_SECONDS), WrittenFiles)
 
-    async def alerting_kept_files(self) -> Sequence[KeptFileSet]:
+    async def alerting_kept_files(self, store: Path) -> Sequence[KeptFileSet]:
+        """Every usage sample asks. Most nodes have no `store`, and need not call their runtime."""
+        if not os.path.exists(store):
+            return ()
         request = pb.ListKeptFilesRequest(only_alerting=True)
         return (await self.stub.ListKeptFiles(request, timeout=KEPT_FILES_SECONDS)).sets
 
