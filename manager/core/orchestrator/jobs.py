@@ -40,7 +40,7 @@ from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
-from pyswarm.proto.model.spec import RestartPolicy
+from pyswarm.proto.model.spec import EndpointSpec, RestartPolicy
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState
 
 ONE_OFF_START_SECONDS = 3600.0
@@ -73,7 +73,7 @@ def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: N
     run = plan_run(snapshot, service, tasks, now=now, new_id=new_id)
     changes = run.changes
     if run.status != service.job_status:
-        changes = (Update(replace(service, job_status=run.status)), *changes)
+        changes = (Update(_with_run(service, run.status)), *changes)
     expires_at = _expires_at(service, run.status, tasks.values())
     if expires_at <= now and not changes:
         return Plan(
@@ -81,6 +81,13 @@ def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: N
         )
     recheck_at = run.recheck_at if expires_at == math.inf else min(expires_at, run.recheck_at or expires_at)
     return Plan(changes, recheck_at, run.why if changes else "")
+
+
+def _with_run(service: Service, status: JobStatus) -> Service:
+    """An ended one-off job stays for its logs, but must not keep its service from publishing the same ports."""
+    if status.ended_at and service.spec.task_template.one_off is not None:
+        service = replace(service, ports=(), spec=replace(service.spec, endpoint_spec=EndpointSpec()))
+    return replace(service, job_status=status)
 
 
 def _expires_at(service: Service, status: JobStatus, tasks: Iterable[Task]) -> float:

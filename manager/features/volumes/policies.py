@@ -61,8 +61,9 @@ def policy_changes(snapshot: Snapshot, *, now: float, isolate: Isolate) -> Plan:
 
 
 def _labelling_services(snapshot: Snapshot) -> list[Service]:
+    """The first one's policy applies. A one-off job may have labels that were never deployed, or are out of date."""
     services = (service for service in snapshot.services() if labelled_mounts(service.spec.task_template))
-    return sorted(services, key=lambda service: service.spec.name)
+    return sorted(services, key=lambda service: (service.spec.task_template.one_off is not None, service.spec.name))
 
 
 def _by_name(uses: Iterable[tuple[str, BackupPolicy, str]]) -> dict[str, LabelledVolume]:

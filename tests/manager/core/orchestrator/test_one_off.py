@@ -5,13 +5,27 @@ from lib.builders import a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
+from pyswarm.common.specs.backup_labels import KEEP_LABEL, TARGET_LABEL
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.orchestrator import jobs
+from pyswarm.manager.features.volumes.policies import labelled_volumes
 from pyswarm.manager.store.changes import Update
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists
-from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
-from pyswarm.proto.model.spec import ContainerSpec, Mount, OneOff, ReplicatedJob, SecretSpec, ServiceSpec
+from pyswarm.proto.model.objects import STACK_LABEL, Service, VolumeHome
+from pyswarm.proto.model.spec import (
+    ContainerSpec,
+    Dependency,
+    EndpointSpec,
+    Mount,
+    OneOff,
+    PortConfig,
+    ReplicatedJob,
+    SecretSpec,
+    ServiceSpec,
+    VolumeSpec,
+)
 from pyswarm.proto.model.states import MountType
 
 LABELS = {STACK_LABEL: "shop"}
@@ -102,3 +116,29 @@ def test_only_the_first_to_use_a_volume_records_its_node():
         world.create(one_off(name, auto_remove=True, mounts=(Mount(MountType.VOLUME, "shop_data", "/data"),)))
         pass_time(world, 200)
     assert [home.id for home in world.snapshot.all(VolumeHome)] == ["shop_first.1"]
+
+
+def test_it_is_removed_if_its_dependency_never_comes():
+    world = world_of(1)
+    world.create(replace(one_off(), depends_on=(Dependency("shop_db"),)))
+    pass_time(world, jobs.ONE_OFF_START_SECONDS + 50)
+    assert world.snapshot.service_by_name("shop_run") is None
+
+
+def test_its_ports_are_free_once_it_has_ended():
+    world, endpoint = world_of(1), EndpointSpec(ports=(PortConfig(target_port=80, published_port=8080),))
+    deploy(world, replace(one_off(), endpoint_spec=endpoint))
+    pass_time(world, 200)
+    deploy(world, replace(WEB, endpoint_spec=endpoint))
+    assert [port.published_port for port in world.service("shop_web").ports] == [8080]
+
+
+def test_it_does_not_change_the_backups_of_a_deployed_volume():
+    def backed_up(keep: str) -> tuple[Mount, ...]:
+        labels = {TARGET_LABEL: "offsite", KEEP_LABEL: keep}
+        return (Mount(MountType.VOLUME, "shop_data", "/data", volume=VolumeSpec(labels=labels)),)
+
+    service = a_service_spec("shop_web", container=ContainerSpec("web:1", mounts=backed_up("last=30")))
+    specs = (service, one_off("shop_admin-run-1", mounts=backed_up("last=1")))
+    snapshot = Snapshot.of(*(Service(spec.name, spec=spec) for spec in specs))
+    assert labelled_volumes(snapshot)["shop_data"].policy.keep == "last=30"
