@@ -227,7 +227,7 @@ def _schedule(service: Service, now: float) -> dict[str, str]:
         "Concurrency": schedule.concurrency.name.lower(),
         "Missed Run Window": format_duration(schedule.missed_run_window_seconds),
         "Suspended": "yes" if schedule.suspended else "",
-        "Next Run": "" if schedule.suspended else rfc3339_micros(next_run_time(schedule, now)),
+        "Next Run": "" if schedule.suspended or service.is_stopped else rfc3339_micros(next_run_time(schedule, now)),
         "Last Moment": f"{rfc3339_micros(status.last_at)} {status.message}".rstrip() if status.last_at else "",
     }
 

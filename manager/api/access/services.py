@@ -218,7 +218,10 @@ def _only_scales_or_restarts(old: Service, new: Service) -> bool:
     is_paused_or_resumed = new.spec == old.spec and new.update_status != old.update_status
     has_new_login = not {s.login for s in new.logins} <= {s.login for s in old.logins}
     has_pulled = not set(new.pulled_images) <= set(old.pulled_images)  # an admin's next `up` would deploy them
-    return _with_scale_of(new.spec, old.spec) == old.spec and not (is_paused_or_resumed or has_new_login or has_pulled)
+    # A stop counts as scaling to 0, which neither a global service nor a schedule allows.
+    is_silenced = new.is_stopped and not old.is_stopped and (old.spec.mode.is_per_node or old.spec.schedule is not None)
+    changes_more = is_paused_or_resumed or has_new_login or has_pulled or is_silenced
+    return _with_scale_of(new.spec, old.spec) == old.spec and not changes_more
 
 
 def _with_scale_of(spec: ServiceSpec, other: ServiceSpec) -> ServiceSpec:

@@ -136,8 +136,8 @@ def update_service(
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
         spec = with_proxy_network_kept(service, spec)
     check_immutable_fields(service, spec)
-    if (as_sent is not None or has_login) and spec == service.spec and not (rollback or service.is_stopped):
-        return Plan((), why=f"service {spec.name} is unchanged")
+    if (as_sent is not None or has_login) and spec == service.spec and not rollback:
+        return Plan((Update(started(service)),) if service.is_stopped else (), why=f"service {spec.name} is unchanged")
     pending, network = prepare_proxy_network(snapshot, (spec,))
     as_sent = _storable(snapshot, as_sent)
     changed = changed_service(pending, started(service), spec, rollback=rollback, as_sent=as_sent)

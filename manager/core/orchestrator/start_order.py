@@ -84,7 +84,7 @@ def _check_dependency(snapshot: Snapshot, dependency: Dependency) -> _UnmetDepen
     if other is None:
         return _UnmetDependency(f"there is no service {name}", f"Deploy {name}, or take it out of depends_on.")
     if other.is_stopped:
-        return None  # the user has chosen to run without it, as with `up --no-deps`
+        return _check_stopped_dependency(snapshot, other, dependency.condition)
     if other.spec.mode.is_job:
         return _check_job_dependency(snapshot, other, dependency.condition)
     count = service_counts(snapshot, other).desired
@@ -95,6 +95,19 @@ def _check_dependency(snapshot: Snapshot, dependency: Dependency) -> _UnmetDepen
         return None
     reason = next((reason for slot in slots if (reason := _no_restart_reason(other, slot, dependency.condition))), "")
     return _UnmetDependency(f"{name} was given up: {reason}", _restart_remedy(name)) if reason else _UnmetDependency()
+
+
+def _check_stopped_dependency(snapshot: Snapshot, other: Service, condition: StartCondition) -> _UnmetDependency | None:
+    """The user has chosen to run without it, as with `up --no-deps`. But an interrupted migration is no success."""
+    tasks = (task for task in snapshot.tasks_of_service(other.id) if task.spec_version == other.spec_version)
+    has_completed = (
+        other.job_status.state is JobState.COMPLETE
+        if other.spec.mode.is_job
+        else any(task.state is TaskState.COMPLETE for task in tasks)
+    )
+    if condition is not StartCondition.COMPLETED or has_completed:
+        return None
+    return _UnmetDependency(f"{other.spec.name} was stopped before that", _restart_remedy(other.spec.name))
 
 
 def _check_job_dependency(snapshot: Snapshot, job: Service, condition: StartCondition) -> _UnmetDependency | None:

@@ -23,8 +23,13 @@ def reconcile_stopped(snapshot: Snapshot, service: Service) -> Plan:
 
 
 def started(service: Service) -> Service:
-    """A stopped service waits for its dependencies again, and its schedule skips the runs that were due meanwhile."""
+    """A stopped service waits for its dependencies again, and its schedule skips the runs that were due meanwhile.
+
+    An interrupted run begins again, with its whole time limit.
+    """
     if not service.is_stopped:
         return service
     hold = Hold() if service.spec.depends_on else None
-    return replace(service, is_stopped=False, hold=hold, cron=CronStatus(forced=service.cron.forced))
+    *runs, latest = (replace(r, started_at=0.0) if r.is_active else r for r in (*service.runs, service.job_status))
+    cron = CronStatus(forced=service.cron.forced)
+    return replace(service, is_stopped=False, hold=hold, cron=cron, job_status=latest, runs=tuple(runs))

@@ -25,7 +25,7 @@ def overdue_run(service: Service) -> OverdueRun | None:
     A run has time until the next one is due, within the bounds above, and at least a multiple of its usual duration.
     """
     schedule = service.spec.schedule
-    if schedule is None or service.spec.time_limit_seconds:
+    if schedule is None or service.spec.time_limit_seconds or service.is_stopped:
         return None
     runs = (*service.runs, service.job_status)
     run = next((run for run in runs if run.is_active and run.started_at), None)

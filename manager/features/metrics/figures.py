@@ -121,7 +121,7 @@ def _rolled_back_at(service: Service) -> float | None:
 def _is_cron_run_failed(service: Service) -> bool | None:
     if service.spec.schedule is None:
         return None
-    if service.spec.schedule.suspended:
+    if service.spec.schedule.suspended or service.is_stopped:
         return False
     run = last_ended_run(service)
     return None if run is None else run.state is JobState.FAILED

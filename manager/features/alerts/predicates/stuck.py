@@ -18,7 +18,7 @@ _RESTARTING: Final = "PyswarmContainerRestarting"
 
 def overdue_run_alerts(snapshot: Snapshot, now: float) -> Findings:
     for service in snapshot.services():
-        if not service.is_stopped and (overdue := overdue_run(service)) is not None and overdue.at < now:
+        if (overdue := overdue_run(service)) is not None and overdue.at < now:
             name, run = service.spec.name, overdue.run
             cause = f"run {run.iteration} has been active for {format_duration((now - run.started_at) // 60 * 60)}"
             subject = Subject("service", service.id, name, service.stack)

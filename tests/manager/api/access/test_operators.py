@@ -1,5 +1,7 @@
 """What an operator may do to elevated services and to what they use, to networks and to nodes."""
 
+from typing import Any
+
 import pytest
 from lib.access_api import OPERATOR, AccessApi, in_stack, label_of, spec_message
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
@@ -17,7 +19,17 @@ from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
 from pyswarm.proto.model.objects import VERSION_LABEL, VERSION_OF_LABEL, UpdateStatus
-from pyswarm.proto.model.spec import ClusterSpec, NodeSpec, SecretReference, SecretSpec, UpdateConfig
+from pyswarm.proto.model.spec import (
+    ClusterSpec,
+    CronSchedule,
+    GlobalMode,
+    NodeSpec,
+    ReplicatedJob,
+    SecretReference,
+    SecretSpec,
+    ServiceMode,
+    UpdateConfig,
+)
 from pyswarm.proto.model.states import Availability, FailureAction, Role, TaskState, UpdateState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -60,6 +72,21 @@ async def test_an_elevated_service_can_be_stopped_but_not_given_a_pulled_image()
         await api.update(AGENT, pulled_images=pulled)
     await api.update(in_stack("shop_web"), pulled_images=pulled)
     assert api.service("shop_web").pulled_images == tuple(pulled)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"mode": ServiceMode(global_mode=GlobalMode())},
+        {"mode": ServiceMode(replicated_job=ReplicatedJob()), "schedule": CronSchedule("0 3 * * *")},
+    ],
+)
+async def test_an_elevated_service_that_cannot_be_scaled_away_cannot_be_stopped(fields: dict[str, Any]) -> None:
+    api, spec = await AccessApi.start(), replace(AGENT, **fields)
+    await api.deploy("shop", spec, KEY)
+    api.act_as(OPERATOR)
+    with pytest.raises(PermissionDenied):
+        await api.update(spec, is_stopped=True)
 
 
 async def test_a_stack_with_an_unchanged_elevated_service_can_be_deployed_and_rolled_back() -> None:
@@ -276,8 +303,8 @@ def test_changes_without_a_rule_are_refused() -> None:
     for kind in KINDS:
         subject = kind.record("id", version=1)
         for snapshot, change in ((Snapshot(), Create(subject)), (Snapshot.of(subject), Delete(kind.name, "id", 1))):
-            # Removing a service prunes the locations of volumes, and removing a stack's volume drops its record.
-            is_forgotten = kind.name in ("home", "volume") and isinstance(change, Delete)
+            # Removing a service prunes the locations of its data, and removing a stack's volume drops its record.
+            is_forgotten = kind.name in ("home", "folders", "volume") and isinstance(change, Delete)
             for rights in (viewer,) if kind.name in allowed or is_forgotten else (viewer, operator):
                 with pytest.raises(PermissionDenied):
                     authorize(rights, snapshot, (change,))

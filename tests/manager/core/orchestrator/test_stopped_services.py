@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.core.health.assessor import Assessor
-from pyswarm.manager.core.operations.services import record_pulled_images, stop_or_start_service
+from pyswarm.manager.core.operations.services import record_pulled_images, stop_or_start_service, update_service
 from pyswarm.manager.core.operations.stacks import apply_stack, rollback_stack
+from pyswarm.manager.features.metrics.cron_runs import overdue_run
 from pyswarm.proto.model.health import HealthReason
-from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.objects import STACK_LABEL, AsSent
 from pyswarm.proto.model.spec import (
     CronSchedule,
     Dependency,
@@ -19,8 +20,17 @@ from pyswarm.proto.model.spec import (
     RestartPolicy,
     ServiceMode,
     ServiceSpec,
+    UpdateConfig,
 )
-from pyswarm.proto.model.states import RestartCondition, StartCondition, TaskState, UpdateState
+from pyswarm.proto.model.states import (
+    FailureAction,
+    JobState,
+    RestartCondition,
+    StartCondition,
+    TaskState,
+    UpdateOrder,
+    UpdateState,
+)
 
 JOB = ServiceMode(replicated_job=ReplicatedJob(total_completions=1))
 
@@ -108,6 +118,18 @@ def test_an_update_starts_a_stopped_service(world: World) -> None:
     assert world.service("web").update_status.state not in (UpdateState.UPDATING, UpdateState.PAUSED)
 
 
+def test_an_unchanged_update_by_dockers_client_starts_it_and_keeps_the_rollback_target(world: World) -> None:
+    deploy(world, "r/web:1")
+    deploy(world, "r/web:2")
+    set_stopped(world, "shop_web", is_stopped=True)
+    before = world.service("shop_web")
+    world.apply(update_service(world.snapshot, before.id, 0, before.spec, as_sent=AsSent(), hooks=()).changes)
+    assert (world.service("shop_web").is_stopped, world.service("shop_web").previous_spec) == (
+        False,
+        before.previous_spec,
+    )
+
+
 def test_a_deploy_starts_a_stopped_service_and_a_rollback_does_not(world: World) -> None:
     deploy(world, "r/web:1")
     deploy(world, "r/web:2")
@@ -130,3 +152,63 @@ def test_pulled_images_are_those_of_the_service_and_end_with_its_next_image(worl
     assert world.service("web").pulled_images == (new,)
     world.update(a_service_spec("web", image=new))
     assert world.service("web").pulled_images == ()
+
+
+@pytest.mark.parametrize("mode", [None, JOB])
+def test_stopping_an_unfinished_step_does_not_release_the_services_that_need_it(
+    world: World, mode: ServiceMode | None
+) -> None:
+    step = never_restarted(a_service_spec("migrate", replicas=1, image="r/migrate:1"))
+    world.unwell.add("r/migrate:1")
+    world.create(replace(step, mode=mode or step.mode))
+    world.create(replace(a_service_spec("web"), depends_on=(Dependency("migrate", StartCondition.COMPLETED),)))
+    world.run_for(30)
+    set_stopped(world, "migrate", is_stopped=True)
+    assert {task.state for task in world.tasks("web")} == {TaskState.NEW}
+    hold = world.service("web").hold
+    assert hold is not None
+    assert "migrate was stopped" in hold.why
+    world.unwell.clear()
+    set_stopped(world, "migrate", is_stopped=False)
+    for task in world.running("migrate"):
+        world.end(task)
+    world.settle()
+    assert world.running("web")
+
+
+def test_the_time_for_which_a_job_is_stopped_is_not_part_of_its_run(world: World) -> None:
+    world.unwell.add("r/job:1")
+    world.create(replace(a_service_spec("job", image="r/job:1"), mode=JOB, time_limit_seconds=600))
+    world.run_for(30)
+    set_stopped(world, "job", is_stopped=True)
+    world.clock.advance(3600)
+    set_stopped(world, "job", is_stopped=False)
+    assert world.service("job").job_status.state is JobState.RUNNING
+
+
+def test_the_run_of_a_stopped_schedule_is_never_overdue(world: World) -> None:
+    world.unwell.add("r/job:1")
+    world.create(replace(a_service_spec("job", image="r/job:1"), mode=JOB, schedule=CronSchedule("*/10 * * * *")))
+    world.run_for(700)
+    assert overdue_run(world.service("job")) is not None
+    set_stopped(world, "job", is_stopped=True)
+    assert overdue_run(world.service("job")) is None
+
+
+@pytest.mark.parametrize("rounds", [1, 4, 8])
+@pytest.mark.parametrize("order", [UpdateOrder.STOP_FIRST, UpdateOrder.START_FIRST])
+def test_an_update_that_a_stop_has_interrupted_completes_after_the_start(
+    world: World, order: UpdateOrder, rounds: int
+) -> None:
+    config = UpdateConfig(order=order, failure_action=FailureAction.ROLLBACK, progress_deadline_seconds=60)
+    world.create(replace(a_service_spec("web", replicas=2), update_config=config))
+    world.settle()
+    world.update(replace(a_service_spec("web", replicas=2, image="r/web:2"), update_config=config))
+    for _ in range(rounds):
+        world.round()
+    set_stopped(world, "web", is_stopped=True)
+    world.clock.advance(3600)
+    set_stopped(world, "web", is_stopped=False)
+    world.settle()
+    assert world.service("web").update_status.state is UpdateState.COMPLETED
+    assert len(world.running("web")) == len(world.fresh("web")) == 2
