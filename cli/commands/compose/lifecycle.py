@@ -14,7 +14,7 @@ from pyswarm.cli.commands.compose.selection import Selection, select, selected_m
 from pyswarm.cli.commands.following import continues_in_background, run_and_follow
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.projects.down import wait_for_stop
-from pyswarm.cli.commands.projects.options import discard_writes_option, group_options
+from pyswarm.cli.commands.projects.options import check_timeout, discard_writes_option, group_options, timeout_option
 from pyswarm.cli.commands.projects.planning import DeployedStack, read_stack
 from pyswarm.cli.commands.projects.written_files import confirm_discarding, describe_writes
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
@@ -26,16 +26,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
 
-_stop_options = all_of(
-    click.option(
-        "-t",
-        "--timeout",
-        type=click.IntRange(min=0),
-        metavar="SECONDS",
-        help="Fail if a service's stop_grace_period is shorter, because that is what applies",
-    ),
-    discard_writes_option,
-)
+_stop_options = all_of(timeout_option, discard_writes_option)
 
 
 @click.command(cls=Command, help="Stop services, and keep them and their data. `start` or `up` starts them again.")
@@ -153,12 +144,7 @@ def _check_may_stop(
 ) -> None:
     """Refuse to kill a program sooner than the user allows, and ask before files are lost with their tasks."""
     services = [service for service in stack.services if service.spec.name in names]
-    for service in services:
-        if timeout and (grace := service.spec.task_template.container_spec.stop_grace_period_seconds) < timeout:
-            raise FailedPrecondition(
-                f"--timeout cannot extend the {grace:g} s after which service {service.spec.name} is killed",
-                remedy="Nothing was changed. Leave --timeout out, or set stop_grace_period in the Compose file.",
-            )
+    check_timeout(services, timeout)
     if not discard_writes:
         writes = run_with(connect(settings), lambda client: describe_writes(client, services))
         echo_warnings(writes.warnings)

@@ -13,7 +13,13 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.stack_volumes import StackVolume, list_stack_volumes, remove_stack_volumes
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.kept_warnings import kept_warnings
-from pyswarm.cli.commands.projects.options import discard_writes_option, project_options, yes_option
+from pyswarm.cli.commands.projects.options import (
+    check_timeout,
+    discard_writes_option,
+    project_options,
+    timeout_option,
+    yes_option,
+)
 from pyswarm.cli.commands.projects.written_files import Writes, confirm_discarding, describe_loss, describe_writes
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import echo_changes
@@ -42,6 +48,7 @@ class _Removal(Struct, frozen=True, kw_only=True):
     images: bool
     discard_writes: bool
     dry_run: bool
+    timeout: int | None
 
 
 @click.command(cls=Command, help="Remove the services and networks of a Compose project. Its data stays unless asked.")
@@ -58,6 +65,7 @@ class _Removal(Struct, frozen=True, kw_only=True):
     "--remove-orphans", is_flag=True, help="No effect: services that the file no longer defines are always removed"
 )
 @click.option("--dry-run", is_flag=True, help="Show what would be removed, and change nothing")
+@timeout_option
 @yes_option
 @discard_writes_option
 @pass_settings
@@ -68,6 +76,7 @@ def down(
     rmi: str | None,
     remove_orphans: bool,  # noqa: ARG001 - accepted because Compose's users type it
     dry_run: bool,
+    timeout: int | None,
     yes: bool,
     discard_writes: bool,
 ) -> None:
@@ -82,6 +91,7 @@ def down(
         images=rmi is not None,
         discard_writes=discard_writes or yes or volumes,
         dry_run=dry_run,
+        timeout=timeout,
     )
     if writes := run(_down(settings, removal)):
         confirm_discarding(writes)
@@ -112,6 +122,7 @@ async def _down(settings: Settings, removal: _Removal) -> list[str]:
             await list_stack_volumes(client, stack), project, removed=specs, remaining=[row.spec for row in remaining]
         )
         services = [row.service for row in removed]
+        check_timeout(services, removal.timeout)
         writes, notices = Writes() if removal.discard_writes else await describe_writes(client, services)
         if removal.volumes:
             echo_warnings(

@@ -2,15 +2,17 @@
 
 import functools
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import click
 
 from pyswarm.cli.command_classes import all_of
+from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.projects.loading import ProjectOptions
 from pyswarm.common.printable import escape_message
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Service
 
 GROUP_OPTIONS_KEY: Final = "pyswarm.project_options"
 
@@ -52,6 +54,25 @@ remove_orphans_option = click.option(
     "--remove-orphans", is_flag=True, help="Remove services that the Compose file no longer defines"
 )
 yes_option = click.option("-y", "--yes", is_flag=True, help="Answer yes to all questions")
+timeout_option = click.option(
+    "-t",
+    "--timeout",
+    type=click.IntRange(min=0),
+    metavar="SECONDS",
+    help="Fail if a service's stop_grace_period is shorter, because that is what applies",
+)
+
+_USE_RUN: Final = "`pyswarm compose run --rm SERVICE` waits for a command, and exits with its status."
+other_compose_up_options = all_of(
+    click.option("--no-color", "--no-log-prefix", "--timestamps", is_flag=True, hidden=True, expose_value=False),
+    unsupported_option("--abort-on-container-exit", is_flag=True, remedy=_USE_RUN),
+    unsupported_option("--abort-on-container-failure", is_flag=True, remedy=_USE_RUN),
+    unsupported_option("--exit-code-from", remedy=_USE_RUN),
+    unsupported_option("--attach", remedy="Use `pyswarm compose logs -f SERVICE`."),
+    unsupported_option("--no-start", is_flag=True, remedy="Use `pyswarm compose build`, or `up --dry-run`."),
+    unsupported_option("--timeout", "-t", remedy="Set stop_grace_period in the Compose file."),
+    unsupported_option("--watch", "-w", is_flag=True, remedy="Use `pyswarm compose watch`."),
+)
 
 
 def project_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -71,6 +92,16 @@ def group_options() -> ProjectOptions:
     """Return the options before the verb, as in `pyswarm compose -f FILE ps`."""
     options: ProjectOptions = click.get_current_context().meta.get(GROUP_OPTIONS_KEY, ProjectOptions())
     return options
+
+
+def check_timeout(services: Iterable[Service], timeout: int | None) -> None:
+    """Raise FailedPrecondition if stopping the services would kill a program sooner than `--timeout` allows."""
+    for service in services:
+        if timeout and (grace := service.spec.task_template.container_spec.stop_grace_period_seconds) < timeout:
+            raise FailedPrecondition(
+                f"--timeout cannot extend the {grace:g} s after which service {service.spec.name} is killed",
+                remedy="Nothing was changed. Leave --timeout out, or set stop_grace_period in the Compose file.",
+            )
 
 
 def has_terminal() -> bool:

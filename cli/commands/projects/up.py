@@ -21,6 +21,7 @@ from pyswarm.cli.commands.projects.conversion import convert, plan_conversions
 from pyswarm.cli.commands.projects.options import (
     confirm,
     discard_writes_option,
+    other_compose_up_options,
     project_options,
     remove_orphans_option,
     yes_option,
@@ -115,8 +116,9 @@ class _Result(Struct, frozen=True):
     "--wait/--no-wait", default=True, help="Wait until the services are up, and undo a failed deploy (default)"
 )
 @click.option("--wait-timeout", type=click.FloatRange(min=0), default=0, metavar="SECONDS", help="Fail after this time")
-@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
+@click.option("-q", "--quiet", "--quiet-build", "--quiet-pull", is_flag=True, help="Suppress progress output")
 @click.option("--format", "format_", type=click.Choice(["json"]), help="Print the plan and the result as JSON")
+@other_compose_up_options
 @click.argument("services", metavar="[SERVICE...]", nargs=-1)
 @pass_settings
 def up(

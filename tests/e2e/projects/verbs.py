@@ -136,6 +136,7 @@ def test_stop_start_and_restart_keep_counts_data_and_the_rollback_target(develop
     before = [(c["Name"], c["State"]) for c in containers(developer)]
 
     assert "stop_grace_period" in developer.fails("compose", "stop", "-t", "600")
+    assert "stop_grace_period" in developer.fails("compose", "down", "-t", "600")
     output = developer.ok("compose", "stop", "-t", "1")
     assert output.index(f"{name}_web") < output.index(f"{name}_db")
     assert (containers(developer), developer.ok("compose", "ls", "-q")) == ([], "")
