@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from msgspec.structs import replace
+
 from pyswarm.cli.client.local_manager import check_local_manager
 from pyswarm.cli.client.older_managers import (
     explaining_unknown_fields,
@@ -186,6 +188,12 @@ class ControlClient:
             id=service.id, version=service.version, hold=hold, logins=_login_messages(logins)
         )
         return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
+
+    async def restart_service(self, service: Service) -> None:
+        """Replace its tasks, as `service update --force` does."""
+        task = service.spec.task_template
+        task = replace(task, force_update=task.force_update + 1)
+        await self.update_service(service, replace(service.spec, task_template=task))
 
     async def set_stopped(self, service: Service, *, is_stopped: bool) -> None:
         """Stop the service's tasks or start them again, without changing its spec."""

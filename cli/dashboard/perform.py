@@ -49,8 +49,7 @@ async def _change_service(client: ControlClient, action: ActionRequest) -> str:
         await client.update_service(service, spec)
         return " ".join([f"Scaling {name} to {action.replicas}.", *(f"Warning: {text}" for text in warnings)])
     if action.name == "restart":
-        template = replace(spec.task_template, force_update=spec.task_template.force_update + 1)
-        await client.update_service(service, replace(spec, task_template=template))
+        await client.restart_service(service)
         return f"Restarting {name}."
     if action.name == "rollback":
         if service.previous_spec is None:

@@ -8,7 +8,7 @@ from pyswarm.cli.projects.images import ImageStatus
 from pyswarm.cli.projects.mounts import DeployedMounts, MountPlan
 from pyswarm.cli.records import ServiceRow
 from pyswarm.common.specs.image_mounts import merges_of
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers
+from pyswarm.proto.model.spec import ServiceSpec, map_mounts
 
 
 def deployed_merges(plan: MountPlan, rows: Sequence[ServiceRow], deployed: DeployedMounts) -> dict[str, str]:
@@ -29,11 +29,7 @@ def deployed_merges(plan: MountPlan, rows: Sequence[ServiceRow], deployed: Deplo
 
 
 def with_merges(spec: ServiceSpec, replacements: Mapping[str, str]) -> ServiceSpec:
-    def replaced(container: ContainerSpec) -> ContainerSpec:
-        mounts = (replace(m, merge_image=replacements.get(m.merge_image, m.merge_image)) for m in container.mounts)
-        return replace(container, mounts=tuple(mounts))
-
-    return replace(spec, task_template=map_containers(spec.task_template, replaced)) if replacements else spec
+    return map_mounts(spec, lambda m: replace(m, merge_image=replacements.get(m.merge_image, m.merge_image)))
 
 
 def undeployed_edits(

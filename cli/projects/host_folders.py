@@ -29,7 +29,7 @@ from pyswarm.common.rules.host_folders import (
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import PermissionDenied, Reason, SwarmError
 from pyswarm.proto.model.objects import HostFolder
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.spec import ServiceSpec, map_mounts, mounts_of
 from pyswarm.proto.model.states import FolderState, MountType
 from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, types_pb2
 
@@ -125,14 +125,9 @@ def _may_create(path: str) -> bool:
 
 
 def _creating(spec: ServiceSpec, paths: Collection[str]) -> ServiceSpec:
-    def changed(container: ContainerSpec) -> ContainerSpec:
-        mounts = (
-            replace(m, create_source=True) if m.type is MountType.BIND and host_path(m) in paths else m
-            for m in container.mounts
-        )
-        return replace(container, mounts=tuple(mounts))
-
-    return replace(spec, task_template=map_containers(spec.task_template, changed))
+    return map_mounts(
+        spec, lambda m: replace(m, create_source=True) if m.type is MountType.BIND and host_path(m) in paths else m
+    )
 
 
 def _required_paths(project: Project) -> list[str]:

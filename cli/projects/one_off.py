@@ -20,7 +20,6 @@ from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.spec import (
     Companion,
-    ContainerSpec,
     HealthConfig,
     Mount,
     OneOff,
@@ -28,7 +27,7 @@ from pyswarm.proto.model.spec import (
     RestartPolicy,
     ServiceMode,
     ServiceSpec,
-    map_containers,
+    map_mounts,
     mounts_of,
 )
 from pyswarm.proto.model.states import CompanionKind, MountType, RestartCondition
@@ -119,15 +118,16 @@ def job_of(spec: ServiceSpec, options: JobOptions) -> ServiceSpec:
         restart_policy=RestartPolicy(RestartCondition.NONE),
         one_off=options.one_off,
     )
-    return ServiceSpec(
+    job = ServiceSpec(
         name=options.name,
         labels=spec.labels,
-        task_template=map_containers(task, lambda item: replace(item, mounts=tuple(map(own_mount, item.mounts)))),
+        task_template=task,
         mode=ServiceMode(replicated_job=ReplicatedJob()),
         endpoint_spec=replace(spec.endpoint_spec, routes=()),
         volume_policy=spec.volume_policy,
         depends_on=() if options.no_deps else spec.depends_on,
     )
+    return map_mounts(job, own_mount)
 
 
 def _is_needed(companion: Companion) -> bool:
@@ -156,10 +156,7 @@ def beside_services(job: ServiceSpec, running: Sequence[ServiceSpec]) -> tuple[S
         warnings.append(f"{mount.target} is read-only, because {holder.service} runs and must be its only writer")
         return replace(mount, read_only=True, exclusive=False)
 
-    def with_mounts(container: ContainerSpec) -> ContainerSpec:
-        return replace(container, mounts=tuple(map(adapted, container.mounts)))
-
-    return replace(job, task_template=map_containers(job.task_template, with_mounts)), warnings
+    return map_mounts(job, adapted), warnings
 
 
 def _writer(service: str, mounts: Sequence[Mount]) -> Writer:

@@ -12,7 +12,7 @@ from pyswarm.cli.projects.builds import ImageBuild, with_builds
 from pyswarm.cli.projects.external_volumes import with_volume_labels
 from pyswarm.cli.projects.loading import parse_project
 from pyswarm.cli.projects.mounts import DeployedMounts, MountPlan, inspect_sources, plan_mounts
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.spec import Mount, ServiceSpec, map_mounts, mounts_of
 from pyswarm.proto.model.states import MountType
 
 
@@ -45,9 +45,4 @@ def with_volume_images(specs: Sequence[ServiceSpec], plan: MountPlan) -> tuple[S
         seed = mount.seed_image or seeds.get(mount.source, "")
         return replace(mount, seed_image=seed, merge_image=merge.image if merge else "")
 
-    def seeded(container: ContainerSpec) -> ContainerSpec:
-        return replace(
-            container, mounts=tuple(filled(m) if m.type is MountType.VOLUME else m for m in container.mounts)
-        )
-
-    return tuple(replace(spec, task_template=map_containers(spec.task_template, seeded)) for spec in specs)
+    return tuple(map_mounts(spec, lambda m: filled(m) if m.type is MountType.VOLUME else m) for spec in specs)

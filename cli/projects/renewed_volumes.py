@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.projects.mounts.model import DeployedMounts, MountRow
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.spec import ServiceSpec, map_mounts, mounts_of
 
 _NAME: Final = re.compile(r"(.*-[0-9a-f]{8})(?:\.([0-9]{1,9}))?(-[0-9]+|-\{\{\.Task\.Slot\}\}|)$")
 
@@ -26,12 +26,7 @@ class Generations(Struct, frozen=True):
     def apply(self, spec: ServiceSpec, volumes: Collection[str]) -> ServiceSpec:
         """Rename these `volumes` of the spec, which have the names of the first generation."""
         names = {name: self._current_name(name, is_renewed=spec.name in self.renewed) for name in volumes}
-
-        def renamed(container: ContainerSpec) -> ContainerSpec:
-            mounts = (replace(mount, source=names.get(mount.source, mount.source)) for mount in container.mounts)
-            return replace(container, mounts=tuple(mounts))
-
-        return replace(spec, task_template=map_containers(spec.task_template, renamed)) if names else spec
+        return map_mounts(spec, lambda mount: replace(mount, source=names.get(mount.source, mount.source)))
 
     def warnings(self, specs: Sequence[ServiceSpec]) -> Iterator[str]:
         """After `down`, nothing tells which generation was in use: a renewal may have been rolled back."""

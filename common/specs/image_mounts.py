@@ -6,7 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import WrittenFiles
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers, mounts_of
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers, map_mounts, mounts_of
 from pyswarm.proto.model.states import UpdateOrder
 
 OWNER_LABEL: Final = "com.pyswarm.volume.owner"
@@ -34,16 +34,8 @@ def merges_of(task: TaskSpec) -> dict[tuple[str, str], str]:
 def with_converted_copies(spec: ServiceSpec, volumes: Iterable[Mount]) -> ServiceSpec:
     """Replace each writable image mount by that of `volumes` which merges the same files at the same target."""
     by_copy = {(mount.merge_image, mount.merge_path, mount.target): mount for mount in volumes if mount.merge_path}
-
-    def convert(container: ContainerSpec) -> ContainerSpec:
-        mounts = (by_copy.get((m.source, f"/{m.subpath}", m.target), m) if m.writable else m for m in container.mounts)
-        return replace(container, mounts=tuple(mounts))
-
-    if not by_copy or (template := map_containers(spec.task_template, convert)) == spec.task_template:
-        return spec
-    return replace(
-        spec, task_template=template, update_config=replace(spec.update_config, order=UpdateOrder.STOP_FIRST)
-    )
+    new = map_mounts(spec, lambda m: by_copy.get((m.source, f"/{m.subpath}", m.target), m) if m.writable else m)
+    return spec if new == spec else replace(new, update_config=replace(new.update_config, order=UpdateOrder.STOP_FIRST))
 
 
 def without_seeds(task: TaskSpec) -> TaskSpec:

@@ -24,7 +24,7 @@ from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers
+from pyswarm.proto.model.spec import ServiceSpec, map_mounts
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import needs_pb2 as pb
 from pyswarm.proto.v1 import needs_pb2_grpc, types_pb2
@@ -73,12 +73,8 @@ def _validated_specs(messages: Sequence[types_pb2.ServiceSpec]) -> list[ServiceS
     specs = [from_message(message, ServiceSpec) for message in messages]
     for spec in specs:
         # `up` asks before it builds, so the images that it merges into volumes have no digest yet.
-        validate_service_spec(replace(spec, task_template=map_containers(spec.task_template, _without_merges)))
+        validate_service_spec(map_mounts(spec, lambda mount: replace(mount, merge_image="", merge_path="")))
     return specs
-
-
-def _without_merges(container: ContainerSpec) -> ContainerSpec:
-    return replace(container, mounts=tuple(replace(m, merge_image="", merge_path="") for m in container.mounts))
 
 
 def _node_policy_warnings(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[str]:

@@ -783,3 +783,9 @@ def route_secret_names(spec: ServiceSpec) -> list[str]:
     """Return the names of the secrets that a service's routes use as certificates or for passwords."""
     routes = spec.endpoint_spec.routes
     return sorted({name for route in routes for name in (route.certificate, route.options.basic_auth) if name})
+
+
+def map_mounts(spec: ServiceSpec, change: Callable[[Mount], Mount]) -> ServiceSpec:
+    """Return the spec with `change` applied to the mounts of all its containers."""
+    task = map_containers(spec.task_template, lambda item: replace(item, mounts=tuple(map(change, item.mounts))))
+    return replace(spec, task_template=task)

@@ -154,16 +154,10 @@ def _check_may_stop(
 
 async def _start_again(client: ControlClient, service: Service) -> None:
     """A forced update is no deployment: the stack's record stays, and `up` keeps the counter."""
-
-    async def force_update(current: Service) -> None:
-        task = current.spec.task_template
-        task = replace(task, force_update=task.force_update + 1)
-        await client.update_service(current, replace(current.spec, task_template=task))
-
     if service.is_stopped:
         await client.set_stopped(service, is_stopped=False)
     else:
-        await update_with_retry(lambda: client.service(service.id), force_update)
+        await update_with_retry(lambda: client.service(service.id), client.restart_service)
     click.echo(f"{'Starting' if service.is_stopped else 'Restarting'} service {service.spec.name}")
 
 

@@ -11,7 +11,7 @@ from pyswarm.cli.records import StackDeploy, TaskList
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.errors import NotFound, OutOfSequence, SwarmError
-from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.spec import ServiceSpec, map_mounts, mounts_of
 from pyswarm.proto.v1 import layers_pb2
 
 
@@ -63,8 +63,4 @@ def filled_volumes(
 
 
 def without_seeds_of(spec: ServiceSpec, volumes: Collection[str]) -> ServiceSpec:
-    def unseeded(container: ContainerSpec) -> ContainerSpec:
-        mounts = (replace(mount, seed_image="") if mount.source in volumes else mount for mount in container.mounts)
-        return replace(container, mounts=tuple(mounts))
-
-    return replace(spec, task_template=map_containers(spec.task_template, unseeded))
+    return map_mounts(spec, lambda mount: replace(mount, seed_image="") if mount.source in volumes else mount)

@@ -5,8 +5,6 @@ That happens when another service that shares the folder has merged its own, and
 
 from collections.abc import Mapping, Sequence
 
-from msgspec.structs import replace
-
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.stack_volumes import StackVolume, query_folder
 from pyswarm.cli.projects.mounts import DeployedMounts, fetch_deployed
@@ -50,6 +48,5 @@ async def restore_files(
     await allow_earlier_files(client, stack, stale)
     restarted = [row for row in rows if row.spec.name in stale]
     for row in restarted:
-        template = replace(row.spec.task_template, force_update=row.spec.task_template.force_update + 1)
-        await client.update_service(row.service, replace(row.spec, task_template=template))
+        await client.restart_service(row.service)
     return restarted

@@ -41,7 +41,7 @@ from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, map_containers, mounts_of
+from pyswarm.proto.model.spec import Mount, ServiceSpec, map_mounts, mounts_of
 from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeOperation
 
 
@@ -72,16 +72,11 @@ def with_conversions_kept(snapshot: Snapshot, service: Service, previous: Servic
         if is_cluster_mount(mount) and (volume := find_cluster_volume(snapshot, name)) and is_created(volume)
     }
 
-    def convert(container: ContainerSpec) -> ContainerSpec:
-        mounts = (
-            replace(mount, volume=converted[mount.source], seed_image="")
-            if is_node_local_volume(mount) and mount.source in converted
-            else mount
-            for mount in container.mounts
-        )
-        return replace(container, mounts=tuple(mounts))
+    def convert(mount: Mount) -> Mount:
+        is_converted = is_node_local_volume(mount) and mount.source in converted
+        return replace(mount, volume=converted[mount.source], seed_image="") if is_converted else mount
 
-    return replace(previous, task_template=map_containers(previous.task_template, convert)) if converted else previous
+    return map_mounts(previous, convert) if converted else previous
 
 
 class _Deployment:
