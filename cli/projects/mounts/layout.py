@@ -82,6 +82,7 @@ class _Planner:
     ) -> None:
         self._bound = bound
         self._mergeable = deployed.mergeable
+        self._unknown = deployed.unanswered - {mount.source for mount in deployed.mounts}
         self._stack = stack
         self._declarations = declarations
         self._sources = sources
@@ -161,8 +162,19 @@ class _Planner:
             self._errors.append(error)
             return None
         if decision is not None and decision.kind is MountKind.DATA:
+            if parent is not None and parent.name in self._unknown and parent.path not in self._declarations.overrides:
+                self._errors.append(self._unknown_parent_error(path, parent))
             self._locate(path, self._volume(path, is_file=is_file), is_file=is_file)
         return decision
+
+    def _unknown_parent_error(self, path: str, parent: DataVolume) -> InvalidStackFile:
+        """Had the node answered, the path might be a part of `parent`. A new volume would hide that data for good."""
+        cause = f"{display_path(path)} may have data in the volume {parent.name}, whose node did not answer"
+        remedy = (
+            "Run the command again when the node is up and runs this release, or after an admin has restored the "
+            f"volume on another node: `pyswarm volume restore {parent.name}`."
+        )
+        return failure(location_of(path, self._declarations), cause, remedy)
 
     def _stays_private(self, source: Source, mounts: Sequence[DeclaredMount]) -> bool:
         """Whether a volume for this source would keep a service from spreading that otherwise could."""

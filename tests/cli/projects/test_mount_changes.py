@@ -86,6 +86,15 @@ def test_a_warning_says_that_edits_are_left_out_if_a_volumes_node_does_not_answe
     assert "did not answer" in warning
 
 
+def test_a_folder_gets_no_new_volume_while_the_one_that_may_hold_its_data_does_not_answer(folder: Folder) -> None:
+    folder.track({"app.py": "x", "config/app.yml": "x"})
+    names = folder.plan(web=[".:/app"], db=["./config:/config"]).after_down().volumes
+    assert names == {"shop_dir"}
+
+    with pytest.raises(InvalidStackFile, match=r"\./config may have data in the volume shop_dir"):
+        folder.plan(DeployedMounts(names, unanswered=names))
+
+
 def test_what_a_local_container_left_unreadable_is_data(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     folder.write({"grafana/grafana.ini": "x", "grafana/session": "x"})
     (folder.path / "grafana/session").chmod(0o600)
