@@ -34,9 +34,9 @@ def protected_folders(spec: ServiceSpec) -> tuple[str, ...]:
     return () if not project_stack(spec) or spec.mode.is_per_node else data_folders(spec.task_template)
 
 
-def data_folders(template: TaskSpec) -> tuple[str, ...]:
+def data_folders(task: TaskSpec) -> tuple[str, ...]:
     """Return the mounted host paths that may hold data, also the read-only ones."""
-    return tuple(sorted({path for mount in mounts_of(template) if (path := host_path(mount)) and may_hold_data(path)}))
+    return tuple(sorted({path for mount in mounts_of(task) if (path := host_path(mount)) and may_hold_data(path)}))
 
 
 def host_path(mount: Mount) -> str:
