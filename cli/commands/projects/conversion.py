@@ -16,27 +16,37 @@ from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.progress.follow import follow, prepare_goal
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.mounts.volume_names import is_data_volume_name
+from pyswarm.cli.projects.summary import ServiceSummary
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.rules.agent_features import template_features
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.image_mounts import with_converted_copies
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.spec import ServiceSpec, mounts_of, named_containers
+from pyswarm.proto.model.spec import Placement, ServiceSpec, mounts_of, named_containers
 from pyswarm.proto.model.states import TaskState
 
 
 class Conversion(Struct, frozen=True):
-    """`spec` is the deployed one with volumes at `targets`. A task that has written there runs on `node_id`."""
+    """`spec` is the deployed one with volumes at `targets`. A task that has written there runs on `node_id`.
+
+    `planned` is the placement in the project's files.
+    """
 
     service_id: str
     spec: ServiceSpec
     targets: tuple[str, ...]
     node_id: str
+    planned: Placement
+
+    @property
+    def volumes(self) -> set[str]:
+        return {mount.source for mount in mounts_of(self.spec.task_template) if mount.merge_path}
 
     def __str__(self) -> str:
         return (
             f"service {self.spec.name} has a private copy of {', '.join(self.targets)}. It restarts once more, to move "
-            "that into a volume with what its task has written"
+            "that into a volume with what its task has written. If the volume is on another node, those files are "
+            "kept instead: see `pyswarm volume kept ls`"
         )
 
 
@@ -63,11 +73,19 @@ def plan_conversions(
         if converted:
             targets = tuple(sorted({mount.target for mount in converted}))
             node_id = min(running, key=lambda task: task.slot).node_id
-            yield Conversion(row.service.id, with_converted_copies(row.spec, converted), targets, node_id)
+            spec, placement = with_converted_copies(row.spec, converted), planned[row.spec.name].task_template.placement
+            yield Conversion(row.service.id, spec, targets, node_id, placement)
 
 
-async def convert(client: ControlClient, conversions: Sequence[Conversion], volumes: set[str], *, quiet: bool) -> None:
-    """`volumes` are those that exist. Raises SwarmError."""
+async def convert(
+    client: ControlClient,
+    conversions: Sequence[Conversion],
+    services: Sequence[ServiceSummary],
+    volumes: dict[str, str],
+    *,
+    quiet: bool,
+) -> None:
+    """`volumes` has the ids of the nodes of those that exist. Raises SwarmError."""
     counts = {}
     for conversion in conversions:
         node = await client.node(conversion.node_id)
@@ -77,17 +95,38 @@ async def convert(client: ControlClient, conversions: Sequence[Conversion], volu
                 remedy="Nothing was changed. Upgrade that node, and run the command again.",
             )
         counts[conversion.service_id] = sum(task.count for task in await written_files(client, conversion.service_id))
+    _check_placement(conversions, services)  # only now: the plan places nothing on a node that cannot merge
     # The first service decides where a shared folder's volume is, and wins where two have written one file.
     for conversion in sorted(conversions, key=lambda conversion: -counts[conversion.service_id]):
-        spec = conversion.spec
-        names = {mount.source for mount in mounts_of(spec.task_template) if mount.merge_path}
+        spec, names = conversion.spec, conversion.volumes
+        if any(volumes.get(name, conversion.node_id) != conversion.node_id for name in names):
+            # It follows the volume, which its deployed constraints may forbid.
+            spec = replace(spec, task_template=replace(spec.task_template, placement=conversion.planned))
         echo_stderr(f"Moving {', '.join(conversion.targets)} of {spec.name} into {', '.join(sorted(names))}")
         goal = await prepare_goal(client, conversion.service_id, spec.name)
         is_placed = spec.mode.is_per_node or not names.isdisjoint(volumes)
         await _update(client, conversion.service_id, spec if is_placed else _on_node(spec, conversion.node_id))
         await follow(client, [goal], Reporter(sys.stdout, is_quiet=quiet))
         await _update(client, conversion.service_id, spec)  # a change of placement restarts no task
-        volumes |= names
+        volumes = dict.fromkeys(names, conversion.node_id) | volumes
+
+
+def _check_placement(conversions: Sequence[Conversion], services: Sequence[ServiceSummary]) -> None:
+    """Raise FailedPrecondition if constraints keep apart the services that are to share a volume (pure).
+
+    Private copies allowed that. A conversion would stop such a service, and no node could start it again.
+    """
+    nodes = {service.name: service.nodes for service in services}
+    for volume in sorted({name for conversion in conversions for name in conversion.volumes}):
+        users = [each for each in conversions if volume in each.volumes and not each.spec.mode.is_per_node]
+        is_constrained = any(each.planned.constraints for each in users)
+        if is_constrained and len({node for each in users for node in nodes[each.spec.name]}) > 1:
+            places = (f"{each.spec.name} on {', '.join(nodes[each.spec.name])}" for each in users)
+            raise FailedPrecondition(
+                f"volume {volume} would be on one node, but its services are placed apart: {'; '.join(places)}",
+                remedy="Nothing was changed. Change their constraints, add `:ro` to the mounts if no service writes "
+                "the folder, or set `x-pyswarm: files` to keep a private copy for each.",
+            )
 
 
 def _on_node(spec: ServiceSpec, node_id: str) -> ServiceSpec:

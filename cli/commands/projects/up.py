@@ -193,8 +193,8 @@ async def _up(settings: Settings, project: Project, options: UpOptions, shown: S
         conversions = list(plan_conversions(summary.stack, plan.specs, deployed.rows, deployed.tasks))
         echo_warnings(map(str, conversions))
         if conversions and not options.dry_run:
-            volumes = {volume.name for volume in await list_stack_volumes(client, summary.stack)}
-            await convert(client, conversions, volumes, quiet=options.quiet)
+            volumes = {volume.name: volume.node_id for volume in await list_stack_volumes(client, summary.stack)}
+            await convert(client, conversions, summary.services, volumes, quiet=options.quiet)
             echo_warnings(await kept_warnings(client, deployed.tasks, await client.tasks(stack=summary.stack)))
             return _Questions(summary, uploads=(), writes=())
         replaced = {service.name for service in summary.services if service.replaces_tasks}

@@ -63,10 +63,13 @@ def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
         "worker": folder_service("./app:/app"),
         "remote": folder_service("./app:/app"),
     }
-    services["remote"]["deploy"]["placement"] = {}
+    services["remote"]["deploy"]["placement"] = {"constraints": ["node.hostname==m1"]}
     project = FolderProject(developer, services, FILES)
     developer.laptop.environment["PYTHONPATH"] = str(old)
     assert "./config:/config  shipped" in developer.ok("up", "--upload-data")
+    services["remote"]["deploy"]["placement"] = {}  # its task stays on m1
+    developer.write({"compose.yaml": json.dumps({"services": services})})
+    developer.ok("up")
     del developer.laptop.environment["PYTHONPATH"]
     project.execute(WRITES)
     project.execute("echo worker > /app/report.txt", service="worker")
@@ -103,6 +106,32 @@ def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
     developer.ok("down")
     developer.ok("up")
     check(edited="second")
+
+
+def test_services_that_share_a_folder_across_nodes_are_converted_once_their_constraints_allow_it(
+    old_cluster: Cluster, old: Path, tmp_path: Path
+) -> None:
+    cluster, new = old_cluster, release.importable(release.REPOSITORY, tmp_path / "new")
+    developer = Developer(cluster, tmp_path / "home", "shop")
+    services = {"web": folder_service("./app:/app"), "remote": folder_service("./app:/app")}
+    services["remote"]["deploy"]["placement"] = {"constraints": ["node.hostname==m1"]}
+    project = FolderProject(developer, services, FILES)
+    developer.laptop.environment["PYTHONPATH"] = str(old)
+    developer.ok("up")
+    del developer.laptop.environment["PYTHONPATH"]
+    project.execute("echo web > /app/report.txt")
+    tasks = project.tasks()
+    for host in ("m1", "w1"):
+        release.upgrade(new, cluster, host)
+        cluster.recover()
+
+    assert "Change their constraints" in developer.fails("up")
+    assert project.tasks() == tasks
+
+    services["remote"]["deploy"]["placement"] = {}
+    developer.write({"compose.yaml": json.dumps({"services": services})})
+    developer.ok("up")
+    assert project.files("/app", service="remote") == {"main.py": "first", "report.txt": "web"}
 
 
 def test_the_host_folder_of_a_project_of_the_last_release_is_protected_after_the_upgrade(
