@@ -24,7 +24,7 @@ ALLOWED = {
         cli/dashboard/pages/services.py cli/records.py cli/view/services/service_rows.py manager/api/public.py
         manager/api/explain/events.py""",
     "host name, domain, drain delay and grace period, which are the whole task's": """
-        cli/commands/compose/lifecycle.py
+        cli/commands/projects/options.py
         cli/commands/task_waits.py common/rules/agent_features.py manager/core/dispatcher/networks/task_names.py
         manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
     "the check of the main program, which a sidecar's does not replace": "cli/progress/watch.py",
