@@ -16,6 +16,7 @@ from pyswarm.proto.v1 import usage_pb2
 from pyswarm.worker.agent.usage import sampler as module
 from pyswarm.worker.agent.usage.rates import Reading, container_reading, extend_window, task_row
 from pyswarm.worker.agent.usage.sampler import UsageSampler, busy_ticks, read_machine
+from pyswarm.worker.runtime.client import RuntimeClient
 
 
 def test_a_row_has_the_latest_rates_and_the_mean_of_30_seconds():
@@ -98,3 +99,11 @@ async def test_the_machine_is_sampled_while_the_runtime_is_down_and_the_disk_han
         assert (sample.task_ids, sample.machine.HasField("disk"), len(disk_reads)) == ("", False, 1)
         assert sample.machine.memory_bytes > 0
         running.cancel()
+
+
+async def test_a_node_that_has_never_kept_files_does_not_ask_its_runtime(tmp_path: Path):
+    runtime = RuntimeClient(tmp_path / "no.sock")
+    try:
+        assert await runtime.alerting_kept_files(tmp_path / "kept-files") == ()
+    finally:
+        await runtime.close()
