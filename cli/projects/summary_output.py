@@ -59,9 +59,9 @@ def _change_rows(summary: Summary) -> Iterator[tuple[str, ...]]:
 
 def _details(service: ServiceSummary) -> str:
     companions = service.spec.task_template.companions if service.spec is not None else ()
-    parts = [_first_few(service.reasons)] if service.reasons else []
+    parts = [first_few(service.reasons)] if service.reasons else []
     if service.action == "create" and service.nodes:
-        parts.append(f"probably on {_first_few(service.nodes)}")
+        parts.append(f"probably on {first_few(service.nodes)}")
     if companions:
         parts.append(f"with the sidecar{'s' * (len(companions) > 1)} {', '.join(item.name for item in companions)}")
     return "; ".join(parts)
@@ -69,7 +69,7 @@ def _details(service: ServiceSummary) -> str:
 
 def _mount_row(mount: MountSummary) -> tuple[str, ...]:
     row = mount.row
-    place = f"{', probably' * mount.is_estimate} on {_first_few(mount.nodes)}" if mount.nodes else ""
+    place = f"{', probably' * mount.is_estimate} on {first_few(mount.nodes)}" if mount.nodes else ""
     volume = f"{'new ' if mount.is_new else ''}volume {row.name}{place}"
     meaning = {
         MountKind.FILES: "shipped",
@@ -83,7 +83,7 @@ def _mount_row(mount: MountSummary) -> tuple[str, ...]:
     return row.service, mapping, f"{meaning} ({row.reason})" if row.reason else meaning
 
 
-def _first_few(items: Sequence[str]) -> str:
+def first_few(items: Sequence[str]) -> str:
     text = ", ".join(items[:_ITEMS_SHOWN_MAX])
     return text if len(items) <= _ITEMS_SHOWN_MAX else f"{text} and {len(items) - _ITEMS_SHOWN_MAX} more"
 

@@ -45,7 +45,7 @@ from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import Upload
 from pyswarm.cli.projects.replicas import with_scale
 from pyswarm.cli.projects.summary import Summary
-from pyswarm.cli.projects.summary_output import summary_json, summary_text
+from pyswarm.cli.projects.summary_output import first_few, summary_json, summary_text
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
@@ -244,7 +244,7 @@ def confirm_uploads(uploads: Sequence[Upload]) -> bool:
 def _describe_uploads(uploads: Sequence[Upload]) -> str:
     lines = (
         f"{upload.source} ({upload.file_count:,} file{'s' * (upload.file_count != 1)}, {size(upload.size_bytes)}) "
-        f"to the volume {upload.volume}"
+        f"to the volume {upload.volume}" + escape_line(f": {first_few(upload.paths)}") * bool(upload.paths)
         for upload in uploads
     )
     return "\n".join(("local data would be uploaded to the cluster:", *lines))

@@ -65,6 +65,7 @@ class Upload(Struct, frozen=True):
     volume: str
     file_count: int
     size_bytes: int
+    paths: tuple[str, ...]
 
 
 class Merge(Struct, frozen=True):

@@ -108,7 +108,8 @@ class VolumeContents:
         if not untracked:
             return Seed(build, not content)
         file_count, size_bytes = sum(e.file_count for e in untracked), sum(e.size_bytes for e in untracked)
-        return Seed(build, False, Upload(display_path(volume.path), volume.name, file_count, size_bytes))
+        paths = tuple(entry.path for entry in untracked if entry.path)
+        return Seed(build, False, Upload(display_path(volume.path), volume.name, file_count, size_bytes, paths))
 
     def _source(self, path: str) -> Source:
         source = self._sources.by_path.get(path)

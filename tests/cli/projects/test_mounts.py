@@ -256,7 +256,7 @@ def test_untracked_data_needs_a_confirmation_or_is_left_out(folder: Folder) -> N
 
     planned, empty = folder.plan(web=["./data:/data"]), folder.plan(start_empty=True)
 
-    assert planned.plan.uploads == (Upload("./data", "shop_dir.data", 2, 5),)
+    assert planned.plan.uploads == (Upload("./data", "shop_dir.data", 2, 5, ("pg",)),)
     assert planned.seeded("web:/data") == {"pg/base/1", "pg/base/2"}
     assert not empty.plan.uploads
     assert not empty.seeded("web:/data")
