@@ -135,12 +135,13 @@ def test_up_does_not_wait_for_the_restart_delay_of_a_crash_loop(developer: Devel
         }
         return {"services": {"db": service | {"command": db}, "web": service | web}}
 
-    def timed_up(stack: dict[str, Any]) -> int:
+    def up_in_crash_loop(stack: dict[str, Any]) -> int:
         developer.cluster.until(is_backing_off, "a long restart delay", timeout_seconds=120)
-        started_at = time.monotonic()
-        status = up(developer, stack)[0]
-        assert time.monotonic() - started_at < 45
-        return status
+        return up(developer, stack)[0]
+
+    def task_ids(*states: str) -> list[str]:
+        rows = developer.ok("service", "ps", "--format={{.ID}} {{.CurrentState}}", f"{developer.name}_web")
+        return [id for id, state, *_ in map(str.split, rows.splitlines()) if state in states]
 
     def is_backing_off() -> bool:
         text = developer.cluster.pyswarm("why", f"{developer.name}_web")
@@ -148,9 +149,14 @@ def test_up_does_not_wait_for_the_restart_delay_of_a_crash_loop(developer: Devel
 
     developer.write({"compose.yaml": json.dumps(project("1"))})
     developer.ok("up", "--no-wait")
-    assert timed_up(project("1")) == 1
-    assert timed_up(project("2")) == 1
-    assert timed_up(project("2", db="httpd -f")) == 0
+    developer.cluster.until(lambda: len(task_ids("Failed")) >= 4, "the fourth crash", timeout_seconds=180)
+    crashed = task_ids("Failed")
+    (waiting,) = developer.cluster.until(lambda: task_ids("Ready"), "the next task")
+    assert up_in_crash_loop(project("1")) == 1
+    assert set(task_ids("Failed")) - {*crashed, waiting}
+    assert waiting not in task_ids("Failed", "Running"), "it was replaced before its delay had passed"
+    assert up_in_crash_loop(project("2")) == 1
+    assert up_in_crash_loop(project("2", db="httpd -f")) == 0
     developer.write({"compose.yaml": json.dumps(project("2", db="httpd -f")).replace("nc db 80", "nc db 81")})
     developer.ok("up", "--no-wait")
     developer.cluster.until(is_backing_off, "a long restart delay", timeout_seconds=120)

@@ -21,7 +21,8 @@ RELEASE = "f4c4e27c"
 SERVER = {"image": BUSYBOX, "command": "httpd -f -h /site", "stop_grace_period": "0s"}
 FEATURES: dict[str, dict[str, Any]] = {
     "build": {"build": "."},
-    "files": {"volumes": ["./site:/site"]},
+    "merged files": {"volumes": ["./site:/site"]},
+    "private copy": {"volumes": [{"type": "bind", "source": "./copy", "target": "/copy", "x-pyswarm": "files"}]},
     "data": {"volumes": ["./data:/data"]},
     "single node": {"volumes": [{"type": "volume", "source": "rows", "target": "/rows", "x-single-node": True}]},
     "seed": {"volumes": [{"type": "volume", "source": "tools", "target": "/tools", "x-seed": BUSYBOX}]},
@@ -56,7 +57,9 @@ def old_cluster(old: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 def test_up_during_an_upgrade(old_cluster: Cluster, old: Path, tmp_path: Path) -> None:
     cluster, new = old_cluster, release.importable(release.REPOSITORY, tmp_path / "new")
     developer = Developer(cluster, tmp_path / "home", "shop")
-    developer.write({"Dockerfile": f"FROM {BUSYBOX}\n", "site/index.html": "page\n", "data/rows": "first\n"})
+    developer.write(
+        {"Dockerfile": f"FROM {BUSYBOX}\n", "site/index.html": "page\n", "copy/a": "a", "data/rows": "first\n"}
+    )
     check_up_is_refused(developer, new)
     release.upgrade(new, cluster, "m1")
     cluster.recover()
@@ -111,6 +114,7 @@ def check_old_clients_keep_the_new_fields(cluster: Cluster, old: Path) -> None:
         print(result.stderr)
         assert result.returncode == 0 if client == docker else "upgrade" in result.stderr.lower()
         assert new_fields() == before
+        assert "merged from" in cluster.pyswarm("service", "inspect", "--pretty", "shop_web")
 
 
 def check_old_runtime_fails_closed(developer: Developer, new: Path) -> None:
