@@ -151,7 +151,8 @@ def test_up_does_not_wait_for_the_restart_delay_of_a_crash_loop(developer: Devel
     developer.ok("up", "--no-wait")
     developer.cluster.until(lambda: len(task_ids("Failed")) >= 4, "the fourth crash", timeout_seconds=180)
     crashed = task_ids("Failed")
-    (waiting,) = developer.cluster.until(lambda: task_ids("Ready"), "the next task")
+    developer.cluster.until(lambda: bool(task_ids("Ready")), "the next task")
+    (waiting,) = task_ids("Ready")
     assert up_in_crash_loop(project("1")) == 1
     assert set(task_ids("Failed")) - {*crashed, waiting}
     assert waiting not in task_ids("Failed", "Running"), "it was replaced before its delay had passed"
