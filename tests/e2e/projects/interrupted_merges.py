@@ -72,7 +72,6 @@ def test_an_interrupted_merge_is_completed_or_undone(
             return dict(line[2:].split(":") for line in project.execute(script, service=service).splitlines())
 
         cluster.until(lambda: site("web") == version(text) | own_files, f"the {text} version", RECOVERY_SECONDS)
-        cluster.until(lambda: bool(cluster.running(f"{developer.name}_worker")), "the worker", RECOVERY_SECONDS)
         assert site("worker") == version(text) | own_files
         uptime = (volume / "uptime").read_text()
         cluster.until(lambda: (volume / "uptime").read_text() != uptime, "the worker to write again")
