@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.written_files import written_files
+from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.progress.follow import follow, prepare_goal
 from pyswarm.cli.progress.reporter import Reporter
@@ -136,5 +137,4 @@ def _on_node(spec: ServiceSpec, node_id: str) -> ServiceSpec:
 
 
 async def _update(client: ControlClient, service_id: str, spec: ServiceSpec) -> None:
-    (row,) = await client.services([service_id])
-    await client.update_service(row.service, spec)
+    await update_with_retry(lambda: client.service(service_id), lambda service: client.update_service(service, spec))
