@@ -169,7 +169,7 @@ def _keep_as_mounted(keep: Keep, top: bytes, reason: KeptReason, root: int, path
 
 
 def _moved(path: bytes, old_top: bytes, new_top: bytes) -> bytes:
-    return b"/".join(filter(None, (new_top, path.removeprefix(old_top).lstrip(b"/"))))
+    return plan.joined(new_top, path.removeprefix(old_top).lstrip(b"/"))
 
 
 def _observer(root: int, old: Files, new: Files) -> Observe:

@@ -90,12 +90,12 @@ def updated_files(state: MergeState, top: bytes, manifest: Manifest, since: floa
     result = {path: old for path, old in state.files.items() if old.origin is Origin.UNTRACKED or not is_replaced(path)}
     if top in state.files:
         result[top] = state.files[top]  # the mounted path stays, also if the project lacks it
-    if spared := {_joined(top, path) for path in manifest.spared}:
+    if spared := {joined(top, path) for path in manifest.spared}:
         for path in state.files.keys() - result.keys():
             if not spared.isdisjoint((path, *_ancestors_of(path))):
                 result[path] = replace(state.files[path], origin=Origin.UNTRACKED)
     for path, version in manifest.files.items():
-        if is_replaced(path := _joined(top, path)):
+        if is_replaced(path := joined(top, path)):
             result[path] = version
     # An untracked file has no place in a directory that has become a file.
     untracked = (path for path, version in result.items() if version.origin is Origin.UNTRACKED)
@@ -210,7 +210,7 @@ class _Planner:
         return True
 
 
-def _joined(top: bytes, path: bytes) -> bytes:
+def joined(top: bytes, path: bytes) -> bytes:
     return b"/".join(filter(None, (top, path)))
 
 
