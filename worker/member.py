@@ -155,6 +155,7 @@ class NativeMember:
             get_stats=runtime.stats,
             data_directory=paths.runtime,
             heartbeat_period_seconds=lambda: self._member.heartbeat_period_seconds,
+            supervisor_socket=paths.supervisor_socket,
             restarting_containers=restarting_containers,
             get_kept_files=partial(runtime.alerting_kept_files, paths.kept_files),
         )

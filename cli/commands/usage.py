@@ -3,6 +3,7 @@
 import shutil
 import sys
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Final
 
 import click
@@ -53,11 +54,14 @@ def service_stats(settings: Settings, no_stream: bool, format_: str, sort: str |
 
 @click.command("stats", cls=Command, help="Display the resource usage of all or the named nodes. Live on a terminal.")
 @_stats_options(_NODE_ORDERS, "name")
+@click.option("--daemons", is_flag=True, help="Show the memory and open files of pyswarm's own daemons")
 @click.argument("names", metavar="[NODE...]", nargs=-1)
 @pass_settings
-def node_stats(settings: Settings, no_stream: bool, format_: str, sort: str | None, names: Sequence[str]) -> None:
+def node_stats(
+    settings: Settings, no_stream: bool, format_: str, sort: str | None, daemons: bool, names: Sequence[str]
+) -> None:
     request = pb.GetUsageRequest(with_nodes=True, nodes=names, order=_order(sort or "name"))
-    _show(settings, request, no_stream=no_stream, format_=format_)
+    _show(settings, request, no_stream=no_stream, format_=format_, daemons=daemons)
 
 
 @click.command(
@@ -90,8 +94,10 @@ def _order(name: str) -> pb.UsageOrder.ValueType:
     return pb.UsageOrder.Value(f"USAGE_ORDER_{name.upper()}")
 
 
-def _show(settings: Settings, request: pb.GetUsageRequest, *, no_stream: bool, format_: str) -> None:
-    is_live = sys.stdout.isatty() and not no_stream
+def _show(
+    settings: Settings, request: pb.GetUsageRequest, *, no_stream: bool, format_: str, daemons: bool = False
+) -> None:
+    is_live, echo = sys.stdout.isatty() and not no_stream, _echo_daemons if daemons else _echo
 
     async def show() -> None:
         async with connect(settings) as client:
@@ -99,13 +105,13 @@ def _show(settings: Settings, request: pb.GetUsageRequest, *, no_stream: bool, f
                 own_id = (await client.info()).node_id
                 request.nodes[:] = [own_id if name == "self" else name for name in request.nodes]
             if not is_live:
-                _echo(request, await get_usage(client.channel, request), format_)
+                echo(request, await get_usage(client.channel, request), format_)
                 return
             max_rows = max(shutil.get_terminal_size().lines - _RESERVED_LINES, TOP_TASKS)
             request.limit = request.limit or max_rows
             async for response in watch_usage(client.channel, request, on_failure=_echo_outage):
                 write_raw(sys.stdout, _CLEAR)
-                _echo(request, response, format_)
+                echo(request, response, format_)
 
     (run if is_live else run_query)(show())
 
@@ -121,6 +127,15 @@ def _echo(request: pb.GetUsageRequest, response: pb.GetUsageResponse, format_: s
     if len(rows) < total:
         echo_stderr(f"Showing {len(rows)} of {total}.")
     for note in view.notes(response):
+        echo_stderr(escape_line(note))
+
+
+def _echo_daemons(request: pb.GetUsageRequest, response: pb.GetUsageResponse, format_: str) -> None:
+    rows = view.daemon_rows(response)
+    if request.order == pb.USAGE_ORDER_MEMORY:
+        rows.sort(key=itemgetter("MemBytes"), reverse=True)
+    echo_list(rows, view.DAEMON_COLUMNS, format_=format_, quiet=False)
+    for note in (*view.notes(response), *view.daemon_notes(response)):
         echo_stderr(escape_line(note))
 
 

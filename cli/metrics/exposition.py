@@ -272,6 +272,12 @@ def _add_node_usage(series: _Series, node: usage_pb2.NodeUsage) -> None:
     if node.HasField("usage"):
         series.add("node_cpu_cores", machine.cpu_cores, *labels, "used")
         series.add("node_memory_bytes", machine.memory_bytes, *labels, "used")
+    if machine.daemons:
+        series.add("daemon_memory_threshold_bytes", node.daemon_memory_threshold_bytes, *labels)
+    for daemon in machine.daemons:
+        series.add("daemon_memory_bytes", daemon.memory_bytes, *labels, daemon.name)
+        series.add("daemon_open_files", daemon.open_files, *labels, daemon.name)
+        series.add("daemon_open_files_limit", daemon.open_files_limit, *labels, daemon.name)
     for name in {container.name for container in node.restarting_containers}:
         series.add("container_restarting", 1, *labels, name)
     if machine.HasField("disk"):

@@ -101,6 +101,8 @@ _ROWS: Final[Mapping[str, tuple[Panel, ...]]] = {
         Panel("CPU reserved", "percentunit", {_NODE: _ratio_of_total("node_cpu_cores", "reserved")}),
         Panel("Memory reserved", "percentunit", {_NODE: _ratio_of_total("node_memory_bytes", "reserved")}),
         Panel("Pressure", "percentunit", {"{{node}} {{resource}}": _top(_select("node_pressure_ratio"))}),
+        Panel("Daemons' memory", "bytes", {"{{node}} {{daemon}}": _top(_select("daemon_memory_bytes"))}),
+        Panel("Daemons' open files", "none", {"{{node}} {{daemon}}": _top(_select("daemon_open_files"))}),
     ),
     "Managers": (
         Panel("Commit time (p99)", "s", {_NODE: _p99("manager_commit_seconds")}),

@@ -33,6 +33,14 @@ NODE_COLUMNS: Final = (
     column("DISK", "Disk"),
     _PRESSURE_COLUMN,
 )
+DAEMON_COLUMNS: Final = (
+    column("HOSTNAME", "Hostname"),
+    column("DAEMON", "Name"),
+    column("PID", "PID"),
+    column("MEMORY", "MemUsage"),
+    column("OPEN FILES", "OpenFiles"),
+    column("LIMIT", "OpenFilesLimit"),
+)
 
 _REASONS: Final = {
     pb.MISSING_REASON_PENDING: "the first sample from {node} is due",
@@ -71,6 +79,28 @@ def task_rows(response: pb.GetUsageResponse) -> list[Row]:
 
 def node_rows(response: pb.GetUsageResponse) -> list[Row]:
     return [_node_row(node) for node in response.nodes]
+
+
+def daemon_rows(response: pb.GetUsageResponse) -> list[Row]:
+    return [
+        {
+            "Hostname": node.hostname,
+            "Name": daemon.name,
+            "PID": daemon.pid,
+            "MemUsage": binary_size(daemon.memory_bytes),
+            "MemBytes": daemon.memory_bytes,
+            "OpenFiles": daemon.open_files,
+            "OpenFilesLimit": daemon.open_files_limit,
+        }
+        for node in response.nodes
+        for daemon in node.usage.daemons
+    ]
+
+
+def daemon_notes(response: pb.GetUsageResponse) -> list[str]:
+    names = [node.hostname for node in response.nodes if node.HasField("usage") and not node.usage.daemons]
+    reason = "pyswarmd does not answer there, or the node runs an older version"
+    return [f"No figures for the daemons of {', '.join(names[:NOTES_MAX])}: {reason}."] if names else []
 
 
 def notes(response: pb.GetUsageResponse) -> list[str]:

@@ -22,6 +22,7 @@ LEADER_CHANGES_MAX: Final = 3
 OOM_KILLS_MAX: Final = 1
 SLOW_FSYNC_SECONDS: Final = 0.1
 DISK_RATIO_MAX: Final = 0.9
+OPEN_FILES_RATIO_MAX: Final = 0.8
 RENEWAL_RATIO: Final = 0.15
 EXPIRY_DAYS: Final = 7
 EXPIRY_SECONDS: Final = EXPIRY_DAYS * 86400
@@ -71,6 +72,7 @@ CLUSTER: Final = Subject("cluster", "cluster", "cluster")
 _NO_LEADER: Final = "max without (node, node_id) (pyswarm_manager_has_leader) == 0"
 _WHY_NODE: Final = "pyswarm why {node_id}"
 _WHY_SERVICE: Final = "pyswarm why {service}"
+_DAEMON_STATS: Final = "pyswarm node stats --daemons {node_id}"
 _HISTORY: Final = "pyswarm volume history {volume} --node {node_id}"
 _CLUSTER_VOLUMES: Final = "pyswarm volume ls --cluster"
 _ROUTE_EXPIRY: Final = "pyswarm_route_certificate_expiry_timestamp_seconds"
@@ -161,6 +163,24 @@ _RULES: Final = (
         "5m",
         "The disk of node {node} is {percentage} full.",
         "pyswarm system df",
+        hold_seconds=300,
+    ),
+    AlertRule(
+        "PyswarmDaemonMemoryHigh",
+        "warning",
+        "pyswarm_daemon_memory_bytes > ignoring (daemon) group_left pyswarm_daemon_memory_threshold_bytes",
+        "15m",
+        "{daemon} on node {node} uses more memory than the node reserves for its system.",
+        _DAEMON_STATS,
+        hold_seconds=900,  # a large pull or snapshot is over sooner
+    ),
+    AlertRule(
+        "PyswarmDaemonOpenFilesHigh",
+        "warning",
+        f"pyswarm_daemon_open_files / pyswarm_daemon_open_files_limit > {OPEN_FILES_RATIO_MAX}",
+        "5m",
+        "{daemon} on node {node} is running out of file descriptors.",
+        _DAEMON_STATS,
         hold_seconds=300,
     ),
     AlertRule(

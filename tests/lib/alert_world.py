@@ -28,6 +28,7 @@ from pyswarm.manager.features.metrics.outcomes import Outcomes
 from pyswarm.manager.features.metrics.servicer import ca_metrics
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
 from pyswarm.manager.features.routes.servicer import RoutesServicer
+from pyswarm.manager.features.usage.samples import daemon_memory_threshold
 from pyswarm.manager.features.usage.summary import NodeSummary
 from pyswarm.manager.features.volumes.api.volumes import list_volumes
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
@@ -69,6 +70,7 @@ class AlertWorld:
         self.leader_change_times: list[float] = []
         self.ca_problem = ""
         self.restarting_containers: dict[str, tuple[usage_pb2.RestartingContainer, ...]] = {}
+        self.daemons: dict[str, list[dict[str, Any]]] = {}
         self.kept_files: dict[str, tuple[KeptFileSet, ...]] = {}
         self.unsampled: set[str] = set()
         self.follower_failures: dict[str, int] = {}
@@ -200,7 +202,12 @@ class AlertWorld:
         )
         usage = usage_pb2.GetUsageResponse(
             nodes=[
-                {"node_id": id, "usage": node.machine, "restarting_containers": node.restarting_containers}
+                {
+                    "node_id": id,
+                    "usage": node.machine,
+                    "restarting_containers": node.restarting_containers,
+                    "daemon_memory_threshold_bytes": daemon_memory_threshold(self.view.node(id)),
+                }
                 for id, node in (await self._usage()).nodes.items()
             ],
             services=[{"service_id": "web", "oom_kills_total": self.survived_oom_kills["web"]}],
@@ -222,6 +229,10 @@ class AlertWorld:
             routes=await client.routes(with_traffic=True),
         )
 
+    def report_daemon(self, *, memory_mib: int = 40, open_files: int = 30) -> None:
+        usage = {"memory_bytes": memory_mib << 20, "open_files": open_files, "open_files_limit": 1000}
+        self.daemons["w1"] = [{"name": "pyswarm-runtime", **usage}]
+
     async def read_barrier(self) -> None:
         """The quorum is never lost."""
 
@@ -230,7 +241,7 @@ class AlertWorld:
 
     async def _usage(self) -> SimpleNamespace:
         disks = {id: {"used_bytes": percent, "total_bytes": 100} for id, percent in self.disk_percent.items()}
-        machines = {id: usage_pb2.MachineUsage(disk=disk) for id, disk in disks.items()}
+        machines = {id: usage_pb2.MachineUsage(disk=disk, daemons=self.daemons.get(id)) for id, disk in disks.items()}
         nodes = {
             id: NodeSummary(
                 machine, 0, 0.0, 0, 0, 0, self.restarting_containers.get(id, ()), self.kept_files.get(id, ())

@@ -65,10 +65,12 @@ async def run_agent(
     *,
     files: SecretFilesPort,
     listener: MemberListener | None = None,
+    usage: Callable[[], bytes] = bytes,
 ) -> None:
     """Wait for the Engine, then run until `wait_for_stop` returns. Raises SwarmError or OSError if it cannot run.
 
     `files` holds the tasks' secrets and configs. Without a `listener`, the agent's state goes to `status_file.py`.
+    `usage` returns the machine's latest usage sample.
     """
     settings = load_startup_settings(paths, component="agent")
     node = require_engine_node(paths)
@@ -82,7 +84,7 @@ async def run_agent(
                 waiting = group.create_task(wait_for_engine(client, problems.engine_problem_changed), name="engine")
                 await asyncio.wait({waiting, stop}, return_when=asyncio.FIRST_COMPLETED)
                 if waiting.done():
-                    member = EngineMember(paths, settings, client, waiting.result(), files, problems, signals)
+                    member = EngineMember(paths, settings, client, waiting.result(), files, problems, signals, usage)
                     await member.run_until(stop)
                 waiting.cancel()
     except ExceptionGroup as errors:
@@ -104,6 +106,7 @@ class EngineMember:
         files: SecretFilesPort,
         problems: "_ProblemMerger",
         foreign_signals: dict[str, Signal],
+        usage: Callable[[], bytes],
     ) -> None:
         # Read again: the list of managers may have changed since the process started.
         node = require_engine_node(paths)
@@ -144,6 +147,7 @@ class EngineMember:
             describe=lambda: description,
             conditions=self._engine.conditions,
             problems=self._network.problems,
+            usage=usage,
         )
 
     async def run_until(self, stop: "asyncio.Task[Stop]") -> None:

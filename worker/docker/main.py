@@ -14,9 +14,11 @@ import sys
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
+from pyswarm.common.exception_groups import first_error
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.agent.usage.sampler import UsageSampler
 from pyswarm.worker.cluster_member import SupervisorListener
 from pyswarm.worker.docker.agent import Stop, run_agent
 from pyswarm.worker.secrets.files import SecretFiles
@@ -41,7 +43,12 @@ async def _run(paths: NodePaths) -> None:
     for number, reason in _STOPS.items():
         loop.add_signal_handler(number, request, reason)
     listener = SupervisorListener(paths.supervisor_socket)
-    await run_agent(paths, lambda: stop, files=SecretFiles(paths.run / "secrets"), listener=listener)
+    sampler = UsageSampler(supervisor_socket=paths.supervisor_socket)
+    async with asyncio.TaskGroup() as group:
+        sampling = group.create_task(sampler.run(), name="usage")
+        files = SecretFiles(paths.run / "secrets")
+        await run_agent(paths, lambda: stop, files=files, listener=listener, usage=sampler.latest)
+        sampling.cancel()
     if stop.result() is Stop.LEAVE:
         await notify_supervisor(paths.supervisor_socket, {"op": "left"})
 
@@ -51,8 +58,10 @@ def main() -> None:
     repair_timeouts()
     try:
         asyncio.run(_run(NodePaths.from_environment(arguments.root)))
-    except SwarmError as error:
-        sys.exit(f"pyswarm-agent: {error}")
+    except ExceptionGroup as errors:
+        if isinstance(error := first_error(errors), SwarmError):
+            sys.exit(f"pyswarm-agent: {error}")
+        raise
 
 
 if __name__ == "__main__":

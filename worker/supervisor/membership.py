@@ -109,6 +109,7 @@ class Membership:
             "ports": {name: fields[name] for name in ("port", "raft_port", "former_ports") if name in fields},
             "engine_address": fields.get("engine_address", ""),
             "daemons": daemons,
+            "other_pids": {"pyswarmd": os.getpid(), "pyswarm-spawner": self.daemons.watchdog.spawner_pid},
             "docker_api": {"addresses": self.daemons.engine.addresses, "troubles": self.daemons.engine.problems},
             "locked": self.daemons.manager.locked.is_set(),
             "trouble": dict(zip(("message", "remedy"), self.daemons.problem, strict=True)),

@@ -58,6 +58,11 @@ class Watchdog:
         ]
         self._spawner = SpawnerMonitor(paths)
 
+    @property
+    def spawner_pid(self) -> int:
+        """0 if none runs."""
+        return self._spawner.pid
+
     def problem_of(self, daemon: Daemon) -> str:
         """Return why a daemon does not respond or cannot start; empty if it responds."""
         monitor = next(monitor for monitor in self._monitors if monitor.daemon is daemon)
@@ -197,6 +202,10 @@ class SpawnerMonitor:
         self._searches_left = 0
         self._killed: Process | None = None
         self._observer: ProcessObserver | None = None
+
+    @property
+    def pid(self) -> int:
+        return self._observer.process.pid if self._observer is not None else 0
 
     async def check(self, now: Callable[[], float], *, runtime: DaemonMonitor) -> None:
         await self._find(now)

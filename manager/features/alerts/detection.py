@@ -21,6 +21,7 @@ from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.features.alerts.counter_window import GAP_SECONDS_MAX, CounterWindow
 from pyswarm.manager.features.alerts.predicates import cluster
 from pyswarm.manager.features.alerts.predicates.cluster import floating_address_alerts
+from pyswarm.manager.features.alerts.predicates.daemons import daemon_alerts
 from pyswarm.manager.features.alerts.predicates.failures import failure_alerts, follower_failure_alerts
 from pyswarm.manager.features.alerts.predicates.findings import (
     Findings,
@@ -57,7 +58,9 @@ _VOLUME_RULES: Final = _rules("Volume", "ClusterBackup", "BackupTarget")
 _ROUTE_RULES: Final = _rules("Proxy", "Route")
 _NODE_RULES: Final = _rules("Node", "Disk")
 _SERVICE_RULES: Final = _rules("Replicas", "Port", "Tasks", "OutOfMemory", "Update", "CronRunFailed", "Autoscaler")
-_METRIC_RULES: Final = _NODE_RULES + _SERVICE_RULES + _rules("RootCA", "LeaderChanges", "Container", "FilesKept")
+_METRIC_RULES: Final = (
+    _NODE_RULES + _SERVICE_RULES + _rules("RootCA", "LeaderChanges", "Container", "FilesKept", "Daemon")
+)
 
 SNAPSHOT_RULES: Final[tuple[tuple[str, tuple[str, ...], Callable[[Snapshot, float], Findings]], ...]] = (
     ("the reboots", _rules("Reboot"), reboot_alerts),
@@ -179,6 +182,7 @@ class Detector:
                 _rules("Container"),
                 lambda: restarting_container_alerts(snapshot, usage.nodes, firing),
             ),
+            _isolated("the daemons", _rules("Daemon"), lambda: daemon_alerts(snapshot, usage.nodes, firing)),
             _isolated("the kept files", _rules("FilesKept"), lambda: kept_file_alerts(snapshot, usage.nodes)),
             _isolated("the root CA", _rules("RootCA"), lambda: cluster.root_ca_alerts(snapshot, metrics, now=now)),
             _isolated(

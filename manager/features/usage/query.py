@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, TypeVar
 from pyswarm.common.usage_rows import TaskRow, unpack_columns, unpack_row
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.selection import one_node, one_service
+from pyswarm.manager.features.usage.samples import daemon_memory_threshold
 from pyswarm.manager.features.usage.summary import NodeSummary, ServiceSummary, Steps, Summary
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
@@ -172,6 +173,7 @@ class UsageQuery:
                 memory_reserved_bytes=min(summary.reserved_memory_bytes, _COUNT_MAX),
                 running_tasks=summary.running_tasks if visible_tasks is None else visible_tasks[node.id],
                 restarting_containers=summary.restarting_containers if self._rights.scope is None else (),
+                daemon_memory_threshold_bytes=daemon_memory_threshold(node),
             )
             yield
 

@@ -15,6 +15,10 @@ from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 RECENT_PERIODS: Final = 3
 """A sample that is older than this many periods counts as missing."""
 
+DAEMON_MEMORY_THRESHOLD_MIN: Final = 200 * 1024 * 1024
+_MACHINE_BYTES_MAX: Final = 1024
+"""Bounds the number of daemons and the length of their names."""
+
 _DOWN: Final = (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
@@ -76,10 +80,19 @@ def decode_sample(packed: bytes) -> Sample | None:
         return None
     # Copy it: the submessage would keep the whole message alive, and pass unknown fields on to clients.
     machine.DiscardUnknownFields()
+    if machine.ByteSize() > _MACHINE_BYTES_MAX:
+        return None
     machine_copy = pb.MachineUsage.FromString(machine.SerializeToString())
     offsets = dict(zip(task_ids.split(" "), range(0, len(rows), ROW_BYTES), strict=False))
     containers, kept_files = bounded_containers(message.restarting_containers), bounded_sets(message.kept_files)
     return Sample(machine_copy, message.mean_cpu_cores, offsets, rows, containers, kept_files)
+
+
+def daemon_memory_threshold(node: Node) -> int:
+    """Return the node's reserve. Containers may take all other memory, so a larger daemon can exhaust the machine."""
+    total, allocatable = node.description.resources, node.description.allocatable
+    reserve_bytes = total.memory_bytes - allocatable.memory_bytes if allocatable is not None else 0
+    return max(DAEMON_MEMORY_THRESHOLD_MIN, reserve_bytes)
 
 
 def why_node_is_missing(

@@ -65,6 +65,7 @@ class NodeSummary(NamedTuple):
     reserved_memory_bytes: int
     restarting_containers: tuple[pb.RestartingContainer, ...] = ()
     kept_files: tuple[KeptFileSet, ...] = ()
+    uses_docker_engine: bool = False
 
 
 @dataclass(slots=True)
@@ -79,8 +80,11 @@ class Summary:
 
     def why_missing(self, task: Task) -> pb.MissingReason.ValueType:
         """Return why a task in `ServiceSummary.missing` has no sample."""
-        if reason := self.nodes[task.node_id].missing_reason:
-            return reason
+        node = self.nodes[task.node_id]
+        if node.missing_reason:
+            return node.missing_reason
+        if node.uses_docker_engine:
+            return pb.MISSING_REASON_DOCKER_ENGINE
         # A rate needs two readings, and the sample then waits for a heartbeat.
         is_new = self.moment.wall - task.status.running_at <= self.moment.recent_seconds
         return pb.MISSING_REASON_PENDING if is_new else pb.MISSING_REASON_STALE
@@ -106,7 +110,7 @@ def _add_node(summary: Summary, snapshot: Snapshot, node: Node, received: Receiv
     if sample is None:
         summary.nodes[node.id] = NodeSummary(None, why_node_is_missing(node, received, summary.moment), 0.0, *counts)
     else:
-        reported = (sample.restarting_containers, sample.kept_files)
+        reported = (sample.restarting_containers, sample.kept_files, bool(node.description.runtime))
         summary.nodes[node.id] = NodeSummary(
             sample.machine, pb.MISSING_REASON_NONE, sample.mean_cpu_cores, *counts, *reported
         )

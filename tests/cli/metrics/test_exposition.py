@@ -49,7 +49,10 @@ def full_readings(**changes: object) -> Readings:
             services=[service],
         ),
         "usage": usage_pb2.GetUsageResponse(
-            nodes=[{"node_id": "n1", "usage": {"disk": {}, "pressure": {}}, **node}, {"node_id": "n2", **node}],
+            nodes=[
+                {"node_id": "n1", "usage": {"disk": {}, "pressure": {}, "daemons": [{}]}, **node},
+                {"node_id": "n2", **node},
+            ],
             services=[{"service_id": "s1", "usage": usage, "oom_kills_total": 2, **SERVICE}],
             tasks=[task, task],
             total_tasks=2,

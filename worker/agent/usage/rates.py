@@ -99,9 +99,13 @@ def _total_limit(first: float, second: float) -> float:
     return first + second if first and second else 0.0
 
 
-def machine_usage(window: Sequence[Reading], disk: usage_pb2.DiskSpace | None) -> usage_pb2.MachineUsage:
+def machine_usage(
+    window: Sequence[Reading], disk: usage_pb2.DiskSpace | None, daemons: Sequence[usage_pb2.DaemonUsage] = ()
+) -> usage_pb2.MachineUsage:
     before, last = window[-2], window[-1]
-    usage = usage_pb2.MachineUsage(cpu_cores=cpu_cores(before, last), memory_bytes=last.memory_bytes, disk=disk)
+    usage = usage_pb2.MachineUsage(
+        cpu_cores=cpu_cores(before, last), memory_bytes=last.memory_bytes, disk=disk, daemons=daemons
+    )
     if pressures := _pressures(before, last):
         usage.pressure.cpu, usage.pressure.memory, usage.pressure.io = pressures
     return usage

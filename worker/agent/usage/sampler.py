@@ -20,6 +20,7 @@ from pyswarm.common.values.container_name import task_id_of
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.v1 import runtime_pb2, usage_pb2
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
+from pyswarm.worker.agent.usage.daemons import sample_daemons
 from pyswarm.worker.agent.usage.rates import (
     Reading,
     combine_rows,
@@ -42,18 +43,20 @@ GetStats = Callable[[Sequence[str]], Awaitable[Sequence[runtime_pb2.ContainerSta
 
 
 class UsageSampler:
-    """`containers` returns the running containers of tasks by container id."""
+    """`containers` returns the running containers of tasks by container id. Omitted sources are not sampled."""
 
     def __init__(
         self,
         *,
-        containers: Callable[[], Mapping[str, runtime_pb2.Container]],
-        get_stats: GetStats,
-        data_directory: Path,
-        heartbeat_period_seconds: Callable[[], float],
+        containers: Callable[[], Mapping[str, runtime_pb2.Container]] = dict,
+        get_stats: GetStats | None = None,
+        data_directory: Path | None = None,
+        heartbeat_period_seconds: Callable[[], float] = float,
+        supervisor_socket: Path | None = None,
         restarting_containers: Callable[[], Sequence[usage_pb2.RestartingContainer]] = tuple,
         get_kept_files: Callable[[], Awaitable[Sequence[KeptFileSet]]] | None = None,
     ) -> None:
+        self._supervisor_socket = supervisor_socket
         self._get_kept_files = get_kept_files
         self._kept_files: Sequence[KeptFileSet] = ()
         self._restarting_containers = restarting_containers
@@ -83,6 +86,7 @@ class UsageSampler:
     async def _sample(self, group: asyncio.TaskGroup) -> bytes:
         disk, rows = await self._sample_disk(group), await self._sample_tasks()
         await self._update_kept_files()
+        daemons = await self._sample_daemons()
         try:
             self._machine = extend_window(self._machine, read_machine(asyncio.get_running_loop().time()))
         except OSError as error:
@@ -93,7 +97,7 @@ class UsageSampler:
             return b""
         mean_cpu_cores = cpu_cores(self._machine[0], self._machine[-1])
         return pack_sample(
-            machine_usage(self._machine, disk),
+            machine_usage(self._machine, disk, daemons),
             mean_cpu_cores=mean_cpu_cores,
             rows=rows,
             restarting_containers=self._restarting_containers(),
@@ -108,6 +112,15 @@ class UsageSampler:
             self._failing.discard("kept files")
         except SwarmError as error:
             self._warn_once("kept files", error)
+
+    async def _sample_daemons(self) -> Sequence[usage_pb2.DaemonUsage]:
+        try:
+            daemons = await sample_daemons(self._supervisor_socket) if self._supervisor_socket is not None else []
+        except (OSError, ValueError, RuntimeError) as error:
+            self._warn_once("daemons", error)
+            return ()
+        self._failing.discard("daemons")
+        return daemons
 
     async def _sample_tasks(self) -> dict[str, TaskRow]:
         containers = self._containers()
@@ -132,6 +145,7 @@ class UsageSampler:
         return rows
 
     async def _read_containers(self, ids: Sequence[str]) -> Sequence[runtime_pb2.ContainerStats]:
+        assert self._get_stats is not None, "`containers` and `get_stats` are given together"
         try:
             return await self._get_stats(ids)
         except NotFound:  # one of them has just been removed
@@ -139,14 +153,16 @@ class UsageSampler:
 
     async def _sample_disk(self, group: asyncio.TaskGroup) -> usage_pb2.DiskSpace | None:
         """A hung file system blocks one thread, and is not reported until it responds."""
+        if self._data_directory is None:
+            return None
         if self._disk_read is None or self._disk_read.done():
-            self._disk_read = group.create_task(self._read_disk(), name="disk-usage")
+            self._disk_read = group.create_task(self._read_disk(self._data_directory), name="disk-usage")
         await asyncio.wait({self._disk_read}, timeout=DISK_WAIT_SECONDS)
         return self._disk_read.result() if self._disk_read.done() else None
 
-    async def _read_disk(self) -> usage_pb2.DiskSpace | None:
+    async def _read_disk(self, directory: Path) -> usage_pb2.DiskSpace | None:
         try:
-            disk = await run_in_dedicated_thread(partial(read_disk, self._data_directory), name="disk-usage")
+            disk = await run_in_dedicated_thread(partial(read_disk, directory), name="disk-usage")
         except (OSError, RuntimeError) as error:  # RuntimeError: no thread can be started
             self._warn_once("disk", error)
             return None

@@ -33,6 +33,13 @@ def route_down_key(service_id: str) -> str:
     return alert_key("PyswarmRouteDown", service_id)
 
 
+def unsampled_subjects(rules: Collection[str], firing: Iterable[str], *, node_ids: Collection[str]) -> Findings:
+    """Continue the firing alerts of `rules` on nodes that send no figures. Their subjects' ids are `NODE/NAME`."""
+    for rule, _, subject_id in (key.partition("/") for key in firing):
+        if rule in rules and subject_id.partition("/")[0] in node_ids:
+            yield Unknown(rule, subject_id)
+
+
 def incomplete_detection(source: str, *, cause: str, since: float = 0.0) -> Alert:
     subject = Subject("cluster", source, source)
     return new_alert("PyswarmDetectionIncomplete", subject, cause=cause, since=since, source=source)

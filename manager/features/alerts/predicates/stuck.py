@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.alerts.catalogue import Subject, new_alert
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.units import format_duration
-from pyswarm.manager.features.alerts.predicates.findings import Findings, Unknown
+from pyswarm.manager.features.alerts.predicates.findings import Findings, unsampled_subjects
 from pyswarm.manager.features.metrics.cron_runs import overdue_run
 from pyswarm.manager.features.usage.summary import NodeSummary
 from pyswarm.manager.store.snapshot import Snapshot
@@ -42,7 +42,5 @@ def restarting_container_alerts(
             alert = new_alert(_RESTARTING, subject, cause=cause, container=container.name, node=node_name(node))
             yield replace(alert, remedy=f"Run the command on node {node_name(node)}.")
         yield None
-    for rule, _, subject_id in (key.partition("/") for key in firing):
-        summary = usage.get(subject_id.partition("/")[0]) if rule == _RESTARTING else None
-        if summary is not None and summary.machine is None:
-            yield Unknown(rule, subject_id)
+    unsampled = {id for id, summary in usage.items() if summary.machine is None}
+    yield from unsampled_subjects((_RESTARTING,), firing, node_ids=unsampled)
