@@ -168,7 +168,8 @@ _EXTENSIONS: Mapping[str, str] = {
     "signal": "the signal that a program gets when its file is replaced in place",
     "sidecars": "containers that run beside the main one in each task, by name; they inherit nothing",
     "sidecar": "the step of `pre_start` keeps running, as a sidecar, and the next starts once it is healthy",
-    "inherit": "`false`: the step gets none of the service's variables, mounts, secrets and configs",
+    "inherit": "`false`: the step gets none of the service's variables, mounts, secrets and configs. "
+    "As a route option: `true` or a path, for the protection and headers of that route, or `false` for none",
     "main_container": "the name of the service's own container among its companions; `main` by default",
     "fs_group": "a numeric group that all containers of a task are in, and that may write to its volumes",
     "run_as_non_root": "the container does not start if it would run as root",
@@ -187,6 +188,7 @@ _EXTENSIONS: Mapping[str, str] = {
     "redirect": "a [route option](route-options.md): redirects permanently to this host",
     "basic_auth": "a route option: a top-level secret with users in htpasswd format",
     "allow": "a route option: the addresses and networks of the permitted clients",
+    "cors_preflight": "a route option: CORS preflights need no password",
     "strip_prefix": "a route option: removes the route's `path` from requests",
     "sticky": "a route option: a cookie keeps each client on one task",
     "hsts": "a route option: `true` or a duration for `Strict-Transport-Security`",

@@ -206,7 +206,7 @@ PORT = KnownKeys(
 ROUTE = KnownKeys(
     frozenset({"host", "path", "exact_path", "target", "protocol", "certificate"})
     | {"redirect", "basic_auth", "allow", "strip_prefix", "sticky", "hsts", "response_headers", "compress"}
-    | {"timeout", "websocket_timeout", "max_body_size", "backend"},
+    | {"timeout", "websocket_timeout", "max_body_size", "backend", "inherit", "cors_preflight"},
     ignored={
         "name": "a route is named by its host and path",
         "app_protocol": "`backend` selects the protocol that the proxy speaks to the target",

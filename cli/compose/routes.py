@@ -33,7 +33,7 @@ def routes_of(service: Section, secrets: DeclaredPayloads, warnings: Warnings) -
     """Return the routes. A later file overrides a route with the same host and path. Raises InvalidStackFile."""
     path = service.name("ports")
     entries = [(node, _route_with_options(node, path, warnings)) for node in service.items("ports") if is_route(node)]
-    protected = [route for _, route in entries if route.options.is_protected]
+    protected = [route for _, route in entries if route.options.is_protected or route.options.inherits]
     routes = []
     for node, route in drop_replaced([(entry[0], entry) for entry in entries], lambda entry: route_key(entry[1])):
         if problem := next(route_problems(route), None):
@@ -99,7 +99,8 @@ def _route_with_options(node: Node, path: str, warnings: Warnings) -> Route:
 
 
 def _options(entry: Section) -> RouteOptions:
-    for key, has_value in (("basic_auth", not entry.is_blank("basic_auth")), ("allow", entry.items("allow"))):
+    for key in ("basic_auth", "allow", "inherit"):
+        has_value = entry.items(key) if key == "allow" else not entry.is_blank(key)
         if key in entry.table.entries and not has_value:
             message = f"{entry.name(key)} is empty, so the route would be open to everyone"
             raise failure(entry.table.keys[key], message, "Give it a value, or remove the key for a public route.")

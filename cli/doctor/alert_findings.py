@@ -5,6 +5,7 @@ from typing import Final
 
 from pyswarm.cli.doctor.facts import Facts, Finding
 from pyswarm.cli.view.cluster.alerts import delivery_problem, next_step
+from pyswarm.common.rules.route_inheritance import inheritance_warnings
 from pyswarm.proto.v1.alerts_pb2 import AlertStatus
 
 _RULES_BY_CHECK: Final[Mapping[str, tuple[str, ...]]] = {
@@ -36,6 +37,9 @@ def alert_findings(facts: Facts, *, now: float) -> Iterator[Finding]:
     # The remedy for lost data comes first, also while its alert is pending.
     alerts = sorted(facts.alerts.alerts, key=lambda alert: alert.severity != "critical")
     findings = list(filter(None, map(_finding, alerts)))
+    findings += (
+        Finding("routes", "warning", *text.split("\n")) for text in inheritance_warnings(facts.routes).values()
+    )
     yield from findings
     failed_checks = {finding.check for finding in findings if finding.level == "warning"}
     if "alerts" not in failed_checks:
@@ -61,5 +65,5 @@ def _passed_findings(facts: Facts) -> Iterator[Finding]:
     if volumes := [info for report in reports if (info := report.cluster_info)]:
         standbys = sum(info.standby_age_seconds is not None for info in volumes)
         yield Finding("volumes", "ok", f"cluster volumes: {len(volumes)}, with a standby: {standbys}")
-    if facts.route_count:
-        yield Finding("routes", "ok", f"the proxy runs and no certificate has a problem; routes: {facts.route_count}")
+    if facts.routes:
+        yield Finding("routes", "ok", f"the proxy runs and no certificate has a problem; routes: {len(facts.routes)}")

@@ -9,6 +9,7 @@ from msgspec import Struct
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.routes import Route
 from pyswarm.proto.v1.alerts_pb2 import ListAlertsResponse
 
 Level = Literal["ok", "note", "warning", "error"]
@@ -164,7 +165,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     """On a manager: a description of the nodes that are silent but not marked down yet."""
     backups: BackupOverview = BackupOverview()
     """On a manager: the state of the cluster's backups."""
-    route_count: int = 0
+    routes: tuple[Route, ...] = ()
     alerts: ListAlertsResponse | None = None
     """On a manager of a cluster that has a leader."""
     alerts_error: Problem | None = None

@@ -34,6 +34,7 @@ from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, Permiss
 from pyswarm.proto.model.conditions import RESTART_REQUIRED, NodeCondition
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
+from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
 from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, volume_jobs_pb2
@@ -87,7 +88,7 @@ async def gather_facts(
         peer_conditions=other_nodes_conditions(nodes, record.node_id) if record is not None else (),
         silent_nodes=describe_silent_nodes(nodes),
         backups=await _backups(settings) if nodes else BackupOverview(),
-        route_count=await _route_count(settings) if nodes else 0,
+        routes=await _routes(settings) if nodes else (),
         alerts=alerts,
         alerts_error=alerts_error,
         pool=await _pool(settings) if machine.is_root else Pool(),
@@ -121,12 +122,12 @@ async def _backups(settings: Settings) -> BackupOverview:
         return BackupOverview()  # the checks of this node's daemons and of its managers report why
 
 
-async def _route_count(settings: Settings) -> int:
+async def _routes(settings: Settings) -> tuple[Route, ...]:
     try:
         async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS), connect(settings) as client:
-            return len((await RoutesClient(client.channel).routes_if_supported()).routes)
+            return tuple(each.route for each in (await RoutesClient(client.channel).routes_if_supported()).routes)
     except (SwarmError, TimeoutError):
-        return 0  # the checks of this node's daemons and of its managers report why
+        return ()  # the checks of this node's daemons and of its managers report why
 
 
 async def _alerts(settings: Settings) -> tuple[ListAlertsResponse | None, Problem | None]:

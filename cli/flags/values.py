@@ -34,7 +34,7 @@ from pyswarm.proto.model.states import MountType, PublishMode, keywords
 
 _PUBLISH_MODES = keywords(PublishMode)
 _ROUTE_KEYS = ("host", "path", "exact-path", "certificate")
-_ROUTE_SWITCHES = frozenset({"exact-path", "strip-prefix", "sticky", "compress", "hsts"})
+_ROUTE_SWITCHES = frozenset({"exact-path", "strip-prefix", "sticky", "compress", "hsts", "inherit", "cors-preflight"})
 _MOUNT_TYPES = {
     "volume": MountType.VOLUME,
     "cluster": MountType.VOLUME,

@@ -5,12 +5,14 @@ when it does so: the service would lose its sidecars, and a secret in a variable
 removes all newer fields is therefore refused, unless the request sets `removes_newer_fields`.
 
 The third release knows routes but not their options, and would open a protected site. That has a flag of its own.
+The fourth does not know `inherit`, so a route stops inheriting only by saying so.
 """
 
 from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.values.routes import format_address, route_key
 from pyswarm.proto.errors import FailedPrecondition, Reason
 from pyswarm.proto.model.fields import names_used
 from pyswarm.proto.model.routes import NO_OPTIONS
@@ -56,6 +58,18 @@ def check_keeps_route_options(stored: ServiceSpec, updated: ServiceSpec) -> None
             "To remove them on purpose, set `removes_route_options` in the API request.",
             reason=Reason.REMOVES_ROUTE_OPTIONS,
         )
+
+
+def check_keeps_inheritance(stored: ServiceSpec, updated: ServiceSpec) -> None:
+    """Raise FailedPrecondition if a route would stop inheriting without saying so."""
+    inheriting = {route_key(route) for route in stored.endpoint_spec.routes if route.options.inherits}
+    for route in updated.endpoint_spec.routes if inheriting else ():
+        if not route.options.inherit and route_key(route) in inheriting:
+            raise FailedPrecondition(
+                f"this update would remove `inherit` from route {format_address(route)}, which could open it",
+                remedy="Keep it, or write `inherit: false` if the path is to have only its own options. If you did not "
+                "remove it, upgrade the client, or the node whose Docker API it uses.",
+            )
 
 
 def has_stripped_task_volume(updated: ServiceSpec) -> bool:

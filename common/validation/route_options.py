@@ -12,10 +12,12 @@ from pyswarm.common.values.route_options import (
     BACKENDS,
     DAY_SECONDS,
     option_keys,
+    parse_inherit,
     parse_network,
     parse_redirect,
     redirect_options,
 )
+from pyswarm.common.values.routes import enclosing_paths
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.routes import Route, RouteOptions
 
@@ -50,6 +52,12 @@ def options_problems(route: Route) -> Iterator[Problem]:
         yield from _redirect_problems(route)
     if options.basic_auth and not _SECRET_NAME.fullmatch(options.basic_auth):
         yield Problem("basic_auth is not the name of a secret", "Name a secret in htpasswd format.")
+    if options.inherit:
+        yield from _normalization_problems("inherit", parse_inherit, options.inherit)
+    if options.inherits and options.inherit.removesuffix("/") not in enclosing_paths(route):
+        yield Problem("inherit names no route above this one", "Use it on a path below the host or path that it names.")
+    if options.cors_preflight and not (options.basic_auth or options.inherits):
+        yield Problem("cors_preflight needs basic_auth", "Remove it: without a password, preflights pass anyway.")
     if len(options.allow) > NETWORKS_MAX:
         yield Problem(f"allow has {len(options.allow)} networks", f"Give at most {NETWORKS_MAX}.")
     for network in options.allow[:NETWORKS_MAX]:

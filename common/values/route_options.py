@@ -10,10 +10,10 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.common.values.routes import ANY_HOST, parse_host
+from pyswarm.common.values.routes import ANY_HOST, parse_host, parse_path
 from pyswarm.common.values.units import format_duration, format_exact_bytes, parse_bytes, parse_long_duration
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.routes import NO_OPTIONS, RouteOptions
+from pyswarm.proto.model.routes import NO_INHERITANCE, NO_OPTIONS, RouteOptions
 
 DAY_SECONDS: Final = 86400
 HSTS_DEFAULT_SECONDS: Final = 365 * DAY_SECONDS
@@ -69,6 +69,17 @@ def parse_hsts(text: str) -> int:
         raise InvalidArgument(error.message, remedy="Write true for one year, or a duration such as 30d.") from error
 
 
+def parse_inherit(text: str) -> str:
+    if text.startswith("/"):
+        return parse_path(text) or "/"
+    if text.lower() not in ("true", NO_INHERITANCE):
+        raise InvalidArgument(
+            f"cannot inherit from {text!r}",
+            remedy="Write true for the host's route, the path of another route such as /admin, or false.",
+        )
+    return "/" if text.lower() == "true" else NO_INHERITANCE
+
+
 def parse_backend(text: str) -> str:
     if text.lower() not in BACKENDS:
         raise InvalidArgument(f"unknown backend protocol {text!r}", remedy=f"Use one of {', '.join(BACKENDS)}.")
@@ -87,6 +98,7 @@ class ValueOption(NamedTuple):
 
 VALUE_OPTIONS: Final[Mapping[str, ValueOption]] = {
     "redirect": ValueOption("redirect", parse_redirect),
+    "inherit": ValueOption("inherit", parse_inherit, lambda path: "true" if path == "/" else path),
     "basic_auth": ValueOption("basic_auth", parse_secret_name),
     "backend": ValueOption("backend", parse_backend),
     "hsts": ValueOption("hsts_seconds", parse_hsts, _format_seconds),
@@ -96,7 +108,7 @@ VALUE_OPTIONS: Final[Mapping[str, ValueOption]] = {
 }
 """The options with a single value, by their key in stack files. `--publish` has dashes in place of underscores."""
 
-SWITCH_OPTIONS: Final = ("strip_prefix", "sticky", "compress")
+SWITCH_OPTIONS: Final = ("strip_prefix", "sticky", "compress", "cors_preflight")
 OPTION_KEYS: Final = (*VALUE_OPTIONS, *SWITCH_OPTIONS, "allow", "response_headers")
 
 
@@ -120,10 +132,11 @@ def option_keys(options: RouteOptions) -> list[str]:
 
 def lost_protection(old: RouteOptions, new: RouteOptions) -> list[str]:
     """Return the keys of the options that restrict access in `old` and are unset in `new`."""
-    return [key for key in ("basic_auth", "allow") if getattr(old, key) and not getattr(new, key)]
+    keys = [key for key in ("basic_auth", "allow") if getattr(old, key) and not getattr(new, key)]
+    return keys or (["inherit"] if old.inherits and not (new.inherits or new.is_protected) else [])
 
 
 def redirect_options(options: RouteOptions) -> RouteOptions:
     """Return the options without those that apply only to forwarded requests."""
-    fields = ("redirect", "basic_auth", "allow", "hsts_seconds", "response_headers")
+    fields = ("redirect", "inherit", "basic_auth", "allow", "hsts_seconds", "response_headers")
     return replace(NO_OPTIONS, **{field: getattr(options, field) for field in fields})

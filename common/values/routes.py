@@ -131,6 +131,12 @@ def route_key(route: Route) -> tuple[str, str, bool]:
     return route.host, route.path, route.is_exact_path
 
 
+def enclosing_paths(route: Route) -> list[str]:
+    """Return the paths whose routes would get this one's requests without it, longest first. The host's is ""."""
+    ends = [index for index, character in enumerate(route.path + "/" * route.is_exact_path) if character == "/"]
+    return [route.path[:end] for end in reversed(ends)]
+
+
 def format_address(route: Route) -> str:
     """Return `shop.example.com/api`, with `*` for any host."""
     return (route.host or ANY_HOST) + route.path

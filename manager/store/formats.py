@@ -140,6 +140,8 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "ProxySpec.trusted_proxies": "a trusted proxy",
     "Reboots": "a rolling reboot",
     "Route.options": "a route with options",
+    "RouteOptions.cors_preflight": "the route option cors_preflight",
+    "RouteOptions.inherit": "the route option inherit",
     "Service.is_stopped": "stopping a service",
     "Service.pulled_images": "`compose pull`, unlike `up --pull always`,",
     "ServiceSpec.stable_slots": "stable_slots, which every StatefulSet uses,",

@@ -30,6 +30,9 @@ PRIVATE_DOMAINS: Final = ("local", "lan", "home", "home.arpa", "corp", "intranet
 
 LOCAL_ISSUER: Final = "local"
 
+NO_INHERITANCE: Final = "false"
+"""The `inherit` of a path that is meant to have only its own options, such as a public one."""
+
 
 def is_local_host(host: str) -> bool:
     """Return whether the local CA signs for this host, whichever ACME server is set."""
@@ -77,6 +80,17 @@ class RouteOptions(Struct, frozen=True, omit_defaults=True, gc=False):
     max_body_bytes: Ordinary[int] = 0
     backend: Ordinary[str] = ""
     """What the tasks speak: "https", "h2c", "h2", or empty for plain HTTP/1.1."""
+    inherit: Annotated[str, SpecField(OPERATOR, since=5, guarded=False)] = ""
+    """The path of the enclosing route whose protection and headers also apply, "/" for the host's, or NO_INHERITANCE.
+
+    It has a guard of its own in common/specs/newer_fields.py.
+    """
+    cors_preflight: Annotated[bool, SpecField(OPERATOR, since=5, guarded=False)] = False
+    """Whether CORS preflights, which never have credentials, pass `basic_auth`."""
+
+    @property
+    def inherits(self) -> bool:
+        return self.inherit.startswith("/")
 
     @property
     def is_protected(self) -> bool:

@@ -232,7 +232,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     if (summary.has_changes or options.dry_run) and not options.one_off:
         summary, unmet = await _with_details(client, summary, translation, selected)
         summary = with_folder_notes(summary, folders.notes)
-        warnings += unmet
+        warnings += [warning for warning in unmet if warning not in warnings]
     summary = replace(summary, warnings=tuple(warnings), files=project.read_files)
     deploy = replace(deploy, unchanged_since=planned.version)
     rows = (row for row in translation.mounts.rows if row.kind in (MountKind.DATA, MountKind.MERGE) and row.source)

@@ -27,6 +27,7 @@ from pyswarm.cli.view.services.routes import (
     RouteOverview,
     filter_routes,
     outage_warnings,
+    path_warnings,
     port_warnings,
     remedy_lines,
     route_row,
@@ -74,6 +75,6 @@ def list_routes(settings: Settings, filters: Sequence[str], format_: str, quiet:
     echo_list(rows, columns, format_=format_, quiet=quiet, id_key="URL")
     if not (quiet or format_) and (remedies := remedy_lines(reports, now)):
         echo_stderr("\n".join(("", *remedies)))
-    echo_warnings(outage_warnings(reports))
+    echo_warnings([*path_warnings(overview, reports), *outage_warnings(reports)])
     echo_warnings(filter(None, (*port_warnings(reports), *overview.warnings, overview.proxy_problem)))
     echo_warnings(task_warnings(overview.proxy_tasks, with_traffic=with_traffic))

@@ -184,8 +184,7 @@ async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False
             )
         goal = await _goal(client, service, detach=detach, is_rollback=True)
         logins = await logins_to_send(settings, client, [service.previous_spec]) if with_logins else {}
-        if any(route.options.is_protected for route in service.spec.endpoint_spec.routes):
-            echo_warnings(_opened_routes(service.spec, service.previous_spec))
+        echo_warnings(_opened_routes(service.spec, service.previous_spec))
         await afterwards.enter_async_context(warning_about_kept_files(client, () if detach else [service]))
         await client.update_service(service, service.previous_spec, rollback=True, logins=logins)
         if service.previous_spec.replicas_max == 0 and (replicas := service.spec.replicas_max):

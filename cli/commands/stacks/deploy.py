@@ -115,14 +115,15 @@ async def _deploy(
         logins = await logins_to_send(settings, client, parsed.services) if with_logins else {}
         services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve, logins=logins)
         services = without_implied_network_on_windows(services, parsed)
-        echo_warnings(await unmet_needs(client, services))
+        unmet = await unmet_needs(client, services)
+        echo_warnings(unmet)
         ids = {row.service.spec.name: row.service.id for row in rows}
         goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
         policy = await policy_of(client, request)
         stack_deploy = deploy_of(request, services, networks=parsed.networks, rows=rows, policy=policy, prune=prune)
         with explaining_refusals(request, policy):
             result = await client.deploy_stack(replace(stack_deploy, logins=logins))
-        echo_warnings(result.warnings)
+        echo_warnings(warning for warning in result.warnings if warning not in unmet)
         echo_changes(result.changes)
         written = [c for c in result.changes if c.kind == "service" and c.action != "removed"]
         goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in written]

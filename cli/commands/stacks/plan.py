@@ -68,7 +68,7 @@ def plan(
             deploy = deploy_of(request, services, networks=parsed.networks, rows=rows, policy=policy, prune=prune)
             with explaining_refusals(request, policy):
                 planned = await client.plan_deploy(deploy)
-            planned.warnings.extend(await unmet_needs(client, services))
+            planned.warnings[:] = dict.fromkeys([*planned.warnings, *await unmet_needs(client, services)])
             return planned
 
     stack_plan = run(request_plan())

@@ -20,7 +20,7 @@ from pyswarm.common.validation.route_options import options_problems
 from pyswarm.common.values.route_options import HSTS_DEFAULT_SECONDS, VALUE_OPTIONS, parse_network, parse_redirect
 from pyswarm.common.values.units import parse_bytes, parse_long_duration
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.routes import NO_OPTIONS, ResponseHeader, Route, RouteOptions
+from pyswarm.proto.model.routes import NO_INHERITANCE, NO_OPTIONS, ResponseHeader, Route, RouteOptions
 
 BACKEND_PROTOCOLS: Final = {"http": "", "auto_http": "", "https": "https", "grpc": "h2c", "grpcs": "h2", "h2c": "h2c"}
 _APP_PROTOCOLS: Final = {**BACKEND_PROTOCOLS, "http2": "h2c", "ws": "", "wss": "https"}
@@ -131,6 +131,8 @@ def read_options(annotations: Annotations, manifests: Manifests, spec: Reader) -
         strip_prefix=annotations.use_if("strip-path", "true") or annotations.use_if("rule-type", "pathprefixstrip"),
         backend=backend or "",
     )
+    if annotations.use_if("inherit", NO_INHERITANCE):
+        options = replace(options, inherit=NO_INHERITANCE)
     return IngressOptions(
         route=options,
         passwords=_passwords(annotations, manifests),

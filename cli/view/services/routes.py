@@ -12,6 +12,7 @@ from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.route_inheritance import inheritance_warnings, is_closed
 from pyswarm.common.values.human import human_duration
 from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS
@@ -47,7 +48,6 @@ class RouteReport(Struct, frozen=True):
     traffic: tuple[RouteTraffic, ...] = ()
     outage: str | None = ""
     """Why no task serves the route. None from managers up to 0.4.0, which do not know."""
-    """Why no task serves the route, if none does."""
 
     @property
     def url(self) -> str:
@@ -138,6 +138,12 @@ def port_warnings(reports: Iterable[RouteReport]) -> list[str]:
     )
 
 
+def path_warnings(overview: RouteOverview, reports: Iterable[RouteReport]) -> list[str]:
+    """Return a warning for each of `reports` that cannot inherit, or lacks its host's protection without saying so."""
+    warnings = inheritance_warnings([report.route for report in overview.routes])
+    return [warnings[report.route] for report in reports if report.route in warnings]
+
+
 def outage_warnings(reports: Iterable[RouteReport]) -> list[str]:
     """Return one warning for each service with a route that is down, unless `port_warnings` has the cause."""
     down = [report for report in reports if report.outage and not report.port_problem]
@@ -185,7 +191,9 @@ def deployed_route_line(report: RouteReport, now: float) -> str:
     route = report.route
     destination = route.options.redirect or f"{report.service_name}:{route.target_port}"
     line = f"{report.url} -> {destination}"
-    if route.options.is_protected:
+    if is_closed(route):
+        line += ", closed because it cannot inherit"
+    elif route.options.is_protected:
         protections = {"a password": route.options.basic_auth, "an allow list": route.options.allow}
         line += f", protected by {' and '.join(name for name, value in protections.items() if value)}"
     return escape_line(f"{line}, certificate: {certificate_summary(report, now)}" if report.certificate else line)

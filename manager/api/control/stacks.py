@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
-from pyswarm.common.specs.newer_fields import check_keeps_route_options
+from pyswarm.common.specs.newer_fields import check_keeps_inheritance, check_keeps_route_options
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, check_stack_request
@@ -118,9 +118,11 @@ class StackMethods(StoreServicer):
             check_may_compare(rights, snapshot, filter(None, stored_secrets), stack=request.name)
             check_new_stack(snapshot, request.name)
             check_unchanged_since(snapshot, request.name, request.unchanged_since)
-            for spec in () if request.removes_route_options else specs:
+            for spec in specs:
                 if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == request.name:
-                    check_keeps_route_options(service.spec, spec)
+                    check_keeps_inheritance(service.spec, spec)
+                    if not request.removes_route_options:
+                        check_keeps_route_options(service.spec, spec)
             plan, outcome = apply_stack(
                 snapshot,
                 request.name,

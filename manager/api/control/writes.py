@@ -13,6 +13,7 @@ from typing import Any, cast
 from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import check_caller
 from pyswarm.common.specs.newer_fields import (
+    check_keeps_inheritance,
     check_keeps_newer_fields,
     check_keeps_route_options,
     has_stripped_task_volume,
@@ -237,6 +238,8 @@ def service_update_decision(
             )
         else:
             check_request(rights, snapshot, () if request.rollback else (spec,))
+            if not request.rollback:
+                check_keeps_inheritance(service.spec, spec)
             if not (request.rollback or request.removes_newer_fields):
                 check_keeps_newer_fields(service.spec, spec)
             if not (request.rollback or request.removes_route_options):

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from functools import partial
 
+from pyswarm.common.rules.route_inheritance import is_closed
 from pyswarm.manager.api.feature import Feature, StackWrite
 from pyswarm.manager.core.references.proxy_network import proxy_settings, routed_services
 from pyswarm.manager.features.parts import ManagerParts
@@ -12,10 +13,11 @@ from pyswarm.manager.features.routes.checks import certificate_version_warnings,
 from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes
 from pyswarm.manager.features.routes.loop import route_loops
 from pyswarm.manager.features.routes.option_guards import lost_protection_warnings, with_current_protection
-from pyswarm.manager.features.routes.protection import protection_warnings
+from pyswarm.manager.features.routes.protection import path_warnings, protection_warnings
 from pyswarm.manager.features.routes.servicer import RoutesServicer
 from pyswarm.manager.features.routes.settings import certificate_notices
 from pyswarm.manager.features.routes.status import with_route_facts
+from pyswarm.manager.features.routes.table import routes_after
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Secret, Service
 from pyswarm.proto.model.spec import ServiceSpec
@@ -62,7 +64,9 @@ def _stack_warnings(snapshot: Snapshot, write: StackWrite) -> Iterable[str]:
     lost = lost_protection_warnings(snapshot, write.stack, write.specs)
     if write.is_rollback:  # the client does not know these specs, so it cannot have asked for their warnings
         return (*lost, *protection_warnings(snapshot, write.specs))
-    return (*certificate_notices(snapshot, write.plan, write.stack), *lost)
+    # `up` asks for no warnings about unchanged specs. It writes in stages, so a closed route may yet get its source.
+    paths = [text for route, text in path_warnings(routes_after(snapshot, write.specs)).items() if not is_closed(route)]
+    return (*certificate_notices(snapshot, write.plan, write.stack), *lost, *paths)
 
 
 async def _check_dns_credentials(snapshot: Snapshot, secret: Secret, data: bytes) -> None:

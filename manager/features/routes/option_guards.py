@@ -7,9 +7,10 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.route_inheritance import is_closed
 from pyswarm.common.values.route_options import lost_protection
 from pyswarm.common.values.routes import format_address, route_key
-from pyswarm.manager.features.routes.table import all_routes
+from pyswarm.manager.features.routes.table import all_routes, routes_after
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import Route
@@ -19,8 +20,9 @@ from pyswarm.proto.model.spec import ServiceSpec
 def lost_protection_warnings(snapshot: Snapshot, stack: str, specs: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield a warning for each route of a stack that these specs would leave without its password or allow list."""
     deployed = {route_key(route): route for route, service in all_routes(snapshot) if service.stack == stack}
-    for route in (route for spec in specs for route in spec.endpoint_spec.routes):
-        if keys := lost_protection(deployed.get(route_key(route), route).options, route.options):
+    for route in (route for route, service in routes_after(snapshot, specs) if service.stack == stack):
+        old = deployed.get(route_key(route), route)
+        if not (is_closed(old) or is_closed(route)) and (keys := lost_protection(old.options, route.options)):
             yield f"route {format_address(route)} loses its {' and '.join(keys)}, which the deployed route has"
 
 
@@ -38,10 +40,12 @@ def with_current_protection(
     current = [route for route, owner in routes if owner.id in ids]
     added_keys = protected.keys() - set(map(route_key, restored))
     current_routes = {service.spec.name: service.spec.endpoint_spec.routes for service in services}
+    # A copy of inherited values would not follow their source.
+    declared = {route_key(r): r for routes in current_routes.values() for r in routes if route_key(r) in protected}
 
     def routes_of(spec: ServiceSpec) -> Iterator[Route]:
         for route in spec.endpoint_spec.routes:
-            yield _with_protection(route, _matching_route(route, current))
+            yield _with_protection(route, declared.get(route_key(_matching_route(route, current)), route))
         for route in current_routes.get(spec.name, ()):
             if route_key(route) in added_keys and hosts & {route.host, f"*.{route.host.partition('.')[2]}", ""}:
                 yield route
@@ -66,4 +70,5 @@ def _matching_route(restored: Route, routes: Sequence[Route]) -> Route:
 def _with_protection(route: Route, current: Route) -> Route:
     basic_auth = current.options.basic_auth or route.options.basic_auth
     allow = current.options.allow or route.options.allow
-    return replace(route, options=replace(route.options, basic_auth=basic_auth, allow=allow))
+    inherit = current.options.inherit if current.options.inherits else route.options.inherit
+    return replace(route, options=replace(route.options, basic_auth=basic_auth, allow=allow, inherit=inherit))

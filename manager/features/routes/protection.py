@@ -3,11 +3,14 @@
 option_guards.py handles a route that keeps its address and loses one of these options.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
+from msgspec.structs import replace
+
+from pyswarm.common.rules.route_inheritance import inheritance_warnings
 from pyswarm.common.values.routes import format_address, route_key
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.tasks.managed_objects import is_managed
@@ -20,7 +23,7 @@ from pyswarm.manager.features.routes.haproxy.spellings import (
     service_key,
 )
 from pyswarm.manager.features.routes.htpasswd import LOAD_MILLISECONDS_MAX, PasswordFile, parse_htpasswd
-from pyswarm.manager.features.routes.table import ServiceRoute
+from pyswarm.manager.features.routes.table import ServiceRoute, routes_after
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
@@ -79,10 +82,22 @@ def check_protection(
 
 def protection_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[str]:
     """Warn of the protected routes that these specs remove, and of the ways around those that they have."""
-    warnings = [*_removal_warnings(snapshot, specs), *(text for spec in specs for text in _bypass_warnings(spec))]
+    routes = routes_after(snapshot, specs)
+    by_service: defaultdict[str, list[Route]] = defaultdict(list)
+    for route, service in routes:
+        by_service[service.spec.name].append(route)
+    specs = [replace(s, endpoint_spec=replace(s.endpoint_spec, routes=tuple(by_service[s.name]))) for s in specs]
+    warnings = [*path_warnings(routes).values(), *_removal_warnings(snapshot, specs)]
+    warnings += (text for spec in specs for text in _bypass_warnings(spec))
     if len(warnings) > _WARNINGS_MAX:
         warnings[_WARNINGS_MAX:] = [f"{len(warnings) - _WARNINGS_MAX} more warnings about protected routes are omitted"]
     return warnings
+
+
+def path_warnings(routes: Sequence[ServiceRoute]) -> dict[Route, str]:
+    """Return the `inheritance_warnings` for the hosts of the written specs. `routes` is from `routes_after`."""
+    hosts = {(route.host, service.stack) for route, service in routes if not service.id}
+    return inheritance_warnings([route for route, service in routes if (route.host, service.stack) in hosts])
 
 
 def _password_file(snapshot: Snapshot, name: str, *, subject: str, stack: str = "") -> PasswordFile:

@@ -6,11 +6,11 @@ and certificates.
 
 import dataclasses
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.route_inheritance import NOBODY
 from pyswarm.manager.core.isolation import Isolate
 from pyswarm.manager.core.operations.network_removal import network_removal_changes
 from pyswarm.manager.core.operations.secrets import with_preconditions
@@ -51,9 +51,6 @@ from pyswarm.proto.model.objects import Config, Network, Secret, Service
 from pyswarm.proto.model.routes import NO_OPTIONS, PROXY_NAME, HostCertificate, Proxy, RouteOptions
 from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec, SecretSpec, ServiceSpec, payload_ids_of
 from pyswarm.proto.model.states import UpdateState
-
-_NOBODY: Final = ("0.0.0.0/32",)
-"""An allow list that no client matches."""
 
 
 class ProxyPlan(Struct, frozen=True):
@@ -115,7 +112,7 @@ def _closed(item: ServiceRoute) -> ServiceRoute:
 
     A protected route stays protected, so that the other routes of its host still refuse other spellings of its path.
     """
-    options = RouteOptions(allow=_NOBODY) if item.route.options.is_protected else NO_OPTIONS
+    options = RouteOptions(allow=NOBODY) if item.route.options.is_protected else NO_OPTIONS
     return ServiceRoute(
         replace(item.route, certificate="", options=options), replace(item.service, virtual_addresses=())
     )

@@ -1,13 +1,17 @@
 """Queries for the cluster's routes (pure). They use an index, so services without routes cost nothing."""
 
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.route_inheritance import with_inherited_options
 from pyswarm.manager.core.references.proxy_network import routed_services
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import STANDARD_PORTS, ProxySpec, Route
+from pyswarm.proto.model.spec import ServiceSpec
 
 
 class ServiceRoute(NamedTuple):
@@ -16,11 +20,24 @@ class ServiceRoute(NamedTuple):
 
 
 def all_routes(snapshot: Snapshot) -> list[ServiceRoute]:
-    """Return every route, by host and path. A certificate that one route names is filled in for its whole host."""
+    """Return every route, by host and path, with its inherited options and the certificate of its host."""
+    return _routes_of(routed_services(snapshot))
+
+
+def routes_after(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[ServiceRoute]:
+    """Return what `all_routes` will once these specs are written. Their services have no ids."""
+    services = {service.spec.name: service for service in routed_services(snapshot)}
+    return _routes_of((services | {spec.name: Service("", spec=spec) for spec in specs}).values())
+
+
+def _routes_of(services: Iterable[Service]) -> list[ServiceRoute]:
+    by_stack: defaultdict[str, list[ServiceRoute]] = defaultdict(list)
+    for service in services:
+        by_stack[service.stack] += (ServiceRoute(route, service) for route in service.spec.endpoint_spec.routes)
     routes = [
-        ServiceRoute(route, service)
-        for service in routed_services(snapshot)
-        for route in service.spec.endpoint_spec.routes
+        ServiceRoute(route, item.service)
+        for items in by_stack.values()
+        for route, item in zip(with_inherited_options([item.route for item in items]), items, strict=True)
     ]
     certificates = {route.host: route.certificate for route, _ in routes if route.certificate}
     for index, (route, service) in enumerate(routes):

@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from pyswarm.cli.doctor.alert_findings import CHECKS, alert_findings
 from pyswarm.cli.doctor.facts import Facts, Problem
 from pyswarm.common.alerts.catalogue import RULES
+from pyswarm.proto.model.routes import Route, RouteOptions
 from pyswarm.proto.v1.alerts_pb2 import AlertStatus, FailedDelivery, ListAlertsResponse
 
 UNUSED: Any = None
 FACTS = Facts(machine=UNUSED, node=UNUSED, data_path_port=0, raft_port=0, layers_port=0)
-IN_USE = replace(FACTS, backups=ALL_VOLUMES, route_count=2)
+IN_USE = replace(FACTS, backups=ALL_VOLUMES, routes=(Route("a.test"), Route("b.test")))
 PASSED = {"backups": "ok", "volumes": "ok", "routes": "ok"}
 
 
@@ -54,3 +55,8 @@ def test_a_failed_delivery_is_a_warning_and_unused_features_have_no_finding() ->
 def test_nothing_passes_that_was_not_checked() -> None:
     assert levels(IN_USE) == {}
     assert levels(replace(IN_USE, alerts_error=Problem("a manager runs an older version"))) == {"alerts": "warning"}
+
+
+def test_a_path_without_the_protection_of_its_host_is_a_warning() -> None:
+    routes = (Route("a.test", options=RouteOptions(basic_auth="staff")), Route("a.test", "/reports"))
+    assert levels(replace(FACTS, routes=routes, alerts=ListAlertsResponse())) == {"routes": "warning"}

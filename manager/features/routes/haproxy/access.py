@@ -31,7 +31,7 @@ def access_rules(section: Section, password_files: Mapping[str, PasswordFile]) -
     return [
         *(_allow_rules(allow) if allow else ()),
         *(spelling_rules() if section.is_guarded else ()),
-        *(password_rules(secret_name, password_files.get(secret_name)) if secret_name else ()),
+        *(password_rules(secret_name, password_files.get(secret_name), section.options) if secret_name else ()),
     ]
 
 

@@ -78,10 +78,13 @@ class Section:
     stripped_segments: int = 0
     is_guarded: bool = False
     """Whether its routes share their hosts with protection that they lack (spellings.py)."""
+    adds_slash: bool = False
+    """Whether browsers are redirected from the stripped prefix to PREFIX/, which an exact path does not match."""
 
     @cached_property
     def name(self) -> str:
         variant = (f"{self.pool.service_id}:{self.pool.port}" if self.pool else "") + "/" * self.stripped_segments
+        variant += "+" if self.adds_slash else ""
         suffix = (f"-{digest(variant)}" if variant else "") + (_GUARDED if self.is_guarded else "")
         return f"{self.action}{_options_tag(self.options)}{suffix}"
 
@@ -106,7 +109,8 @@ def map_entries(backends: Iterable[Backend]) -> dict[str, dict[str, Entry]]:
         else:
             action = Action.FORWARD if backend.address else Action.UNAVAILABLE
         segments = route.path.rstrip("/").count("/") if route.options.strip_prefix else 0
-        section = Section(action, route.options, backend.pool, segments, is_guarded=route in guarded)
+        adds_slash = route.options.strip_prefix and not route.is_exact_path
+        section = Section(action, route.options, backend.pool, segments, route in guarded, adds_slash)
         entries[route.protocol][key] = Entry(section, backend)
         if route.protocol == "https":
             section = plain_http_section(route.options)

@@ -24,7 +24,7 @@ _COMPRESSED_TYPES: Final = (
 """HAProxy compares prefixes. "text/" would include text/event-stream."""
 
 _ERROR_PAGES: Final = {
-    411: "The request needs a Content-Length header.",
+    411: "The request needs a Content-Length header: this route limits uploads, and cannot count a streamed one.",
     413: "The request is too large.",
     502: "The service sent no valid response.",
     503: "The service is unavailable. Try again later.",
@@ -68,6 +68,7 @@ def forwarding_lines(section: Section) -> list[str]:
     return [
         *(f"timeout {name} {_milliseconds(seconds)}" for name, seconds in timeouts.items() if seconds),
         *(_body_limit_rules(options) if options.max_body_bytes else ()),
+        *(_slash_rules(section.stripped_segments) if section.adds_slash else ()),
         *(_prefix_rules(section.stripped_segments) if section.stripped_segments else ()),
         *(_compression_lines() if options.compress else ()),
     ]
@@ -101,6 +102,15 @@ def _body_limit_rules(options: RouteOptions) -> list[str]:
         *(f"http-request set-var(txn.bytes) {part},length,add(txn.bytes)" for part in ("method", "url")),
         f"http-request deny {_error_page(411)} if {is_unsized}"
         f" {{ req.body_len,add(txn.bytes) gt {_UNSIZED_REQUEST_BYTES_MAX} }}",
+    ]
+
+
+def _slash_rules(segments: int) -> list[str]:
+    """A page's relative links stay below the prefix only if its URL has the slash. Other clients may not follow."""
+    is_page = f"METH_GET {{ req.hdr(accept) -i -m beg text/html }} {{ path -m reg '^(/[^/]+){{{segments}}}$' }}"
+    return [
+        f"http-request redirect location %[path]/?%[query] code 302 if {is_page} {{ query -m found }}",
+        f"http-request redirect location %[path]/ code 302 if {is_page}",
     ]
 
 

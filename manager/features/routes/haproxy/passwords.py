@@ -11,6 +11,7 @@ from typing import Final
 from pyswarm.manager.features.routes.haproxy.escaping import quoted
 from pyswarm.manager.features.routes.haproxy.files import digest
 from pyswarm.manager.features.routes.htpasswd import PasswordFile
+from pyswarm.proto.model.routes import RouteOptions
 
 FAILURES_MAX: Final = 10
 FAILURE_WINDOW_SECONDS: Final = 10
@@ -28,8 +29,14 @@ _HEADER_BYTES_MAX: Final = 256
 _CACHE: Final = "verified-credentials"
 _FAILURES: Final = "password-failures"
 
+_IS_PREFLIGHT: Final = "{ var(txn.is_preflight) -m found }"
+_PREFLIGHT_HEADERS: Final = (
+    *(f"access-control-allow-{name}" for name in ("origin", "methods", "headers", "credentials", "private-network")),
+    "access-control-max-age",
+)
 
-def password_rules(secret_name: str, passwords: PasswordFile | None) -> list[str]:
+
+def password_rules(secret_name: str, passwords: PasswordFile | None, options: RouteOptions) -> list[str]:
     """`passwords` is None if the secret is missing or invalid."""
     if passwords is None:
         return ["http-request deny deny_status 503 if TRUE"]  # without a condition, HAProxy warns of the rules after it
@@ -42,9 +49,12 @@ def password_rules(secret_name: str, passwords: PasswordFile | None) -> list[str
     is_new = "!{ var(txn.is_verified) -m bool }"
     shares = {f"proc.hashing_{name}": SECRET_PERCENT, "proc.hashing": TOTAL_PERCENT}
     rules = [
+        *(_preflight_rules() if options.cors_preflight else ()),
         # With two headers, HAProxy would check one and cache the other.
         f"{challenge} unless {{ req.fhdr_cnt(authorization) eq 1 }} {{ http_auth_type -i -m str basic }}"
-        f" {{ req.fhdr(authorization),length le {_HEADER_BYTES_MAX} }}",
+        f" {{ req.fhdr(authorization),length le {_HEADER_BYTES_MAX} }}"
+        + f" || {_IS_PREFLIGHT}"
+        * options.cors_preflight,
         "http-request set-var(txn.credentials)"
         f" req.fhdr(authorization),concat(:{digest(repr(passwords.hashes))}),sha2,hex",
         f"http-request set-var(txn.is_verified) var(txn.credentials),in_table({_CACHE})",
@@ -68,6 +78,7 @@ def password_rules(secret_name: str, passwords: PasswordFile | None) -> list[str
         f"http-request track-sc1 var(txn.credentials) table {_CACHE}",
         "http-request set-header x-forwarded-user %[http_auth_user]",
         "http-request del-header authorization",
+        *([f"http-request del-header x-forwarded-user if {_IS_PREFLIGHT}"] if options.cors_preflight else ()),
     ]
 
 
@@ -84,3 +95,19 @@ def password_sections(password_files: Mapping[str, PasswordFile]) -> list[str]:
         users = (f"    user {quoted(user)} password '{hashed}'\n" for user, hashed in passwords.hashes.items())
         sections.append(f"userlist users-{digest(name)}\n{''.join(users)}")
     return sections
+
+
+def _preflight_rules() -> list[str]:
+    """Let a preflight pass, and return only its CORS headers: many services answer OPTIONS as they answer GET."""
+    variables = {header: f"txn.{header.replace('-', '_')}" for header in _PREFLIGHT_HEADERS}
+    headers = "".join(f" hdr {header} %[var({variable})]" for header, variable in variables.items())
+    return [
+        # Credentials would be cached as correct without a check.
+        "http-request set-var(txn.is_preflight) bool(1) if METH_OPTIONS !{ req.fhdr(authorization) -m found }"
+        " { req.fhdr(origin) -m found } { req.fhdr(access-control-request-method) -m found }"
+        " !{ req.fhdr(content-length) -m int gt 0 } !{ req.fhdr(transfer-encoding) -m found }"
+        " !{ req.fhdr(upgrade) -m found }",
+        f"http-request set-var(txn.is_verified) bool(1) if {_IS_PREFLIGHT}",
+        *(f"http-response set-var({name}) res.fhdr({header}) if {_IS_PREFLIGHT}" for header, name in variables.items()),
+        f"http-response return status 204{headers} if {_IS_PREFLIGHT}",
+    ]

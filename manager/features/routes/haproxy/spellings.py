@@ -24,6 +24,7 @@ _REFUSE: Final = "http-request deny deny_status 400 if"
 def lacks_protection(options: RouteOptions, required: RouteOptions) -> bool:
     """Return whether `options` may admit a request that `required` refuses."""
     lacks_password = required.basic_auth not in ("", options.basic_auth)
+    lacks_password |= bool(required.basic_auth) and options.cors_preflight and not required.cors_preflight
     return lacks_password or bool(required.allow and not (options.allow and set(options.allow) <= set(required.allow)))
 
 

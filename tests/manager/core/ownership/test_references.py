@@ -133,7 +133,7 @@ RootCA: certificate_pem key_pem digest ticket_key_pem
 RootRotation: certificate_pem key_pem skipped_node_ids
 ResponseHeader: name value
 Route: host path protocol
-RouteOptions: redirect allow backend
+RouteOptions: redirect allow backend inherit
 Scale: reason
 SecretReference: variable
 SecretSpec: name labels template_driver

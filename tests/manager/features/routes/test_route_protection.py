@@ -122,7 +122,7 @@ async def test_the_hashes_of_all_secrets_are_limited():
 @pytest.mark.parametrize(
     ("spec", "warning"),
     [
-        (web(SITE, ADMIN, route("shop.test/admin/public"), route("www.test/blog")), ""),
+        (web(SITE, ADMIN, route("shop.test/admin/public", inherit="false"), route("www.test/blog")), ""),
         (web(ADMIN, route("www.test", redirect="shop.test")), ""),
         (web(ADMIN, route("*.shop.test")), "route *.shop.test reaches the same port as shop.test/admin"),
         (web(ADMIN, route("")), "route * reaches"),

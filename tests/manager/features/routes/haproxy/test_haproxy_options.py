@@ -16,6 +16,8 @@ import pytest
 from lib.haproxy import LoopbackProxy, self_signed
 from lib.timeouts import eventually
 
+from pyswarm.cli.flags.values import parse_route
+from pyswarm.common.rules.route_inheritance import with_inherited_options
 from pyswarm.manager.features.routes.haproxy.config import OPTION_BYTES_MAX, option_bytes
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.manager.features.routes.htpasswd import parse_htpasswd
@@ -26,6 +28,19 @@ pytestmark = [pytest.mark.kernel, pytest.mark.long]
 HEADERS = (ResponseHeader("X-Frame-Options", "DENY"), ResponseHeader("Server"))
 LARGEST_HEADERS = tuple(ResponseHeader(f"x-{number:02}", "v" * 124) for number in range(32))
 SMALL_LIMIT, LARGE_LIMIT = 1000, 200_000
+STRIPPED = RouteOptions(strip_prefix=True)
+INHERITING = [
+    parse_route(f"target=9000,{text}")
+    for text in (
+        "host=staff.test,basic-auth=users,hsts=60s,response-headers=X-Frame-Options=DENY",
+        "host=staff.test,path=/reports,inherit,timeout=30m",
+        "host=staff.test,path=/health,inherit=false",
+        "host=lan.test,allow=192.0.2.0/24",
+        "host=lan.test,path=/reports,inherit",
+        "host=gone.test,path=/reports,inherit",
+    )
+]
+PREFLIGHT = ("-XOPTIONS", "-HOrigin: https://app.test", "-HAccess-Control-Request-Method: PUT")
 CURL_TRANSFER_ERRORS = (55, 56)
 
 
@@ -52,7 +67,7 @@ class Handler(BaseHTTPRequestHandler):
         lines = [f"{name}: {value}\r\n" for name, value in (*headers.items(), *parse_qsl(urlsplit(target).query))]
         self.wfile.write(f"HTTP/1.1 200 OK\r\n{''.join(lines)}\r\n".encode() + body)
 
-    do_POST = do_GET
+    do_POST = do_OPTIONS = do_GET
 
 
 def backend(host: str, path: str = "", protocol: str = "https", port: int = 9000, **options: Any) -> Backend:
@@ -87,6 +102,11 @@ def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackProxy]:
         Backend(backend("shop.test", "/new", **marked).route, ""),
         backend("prefix.test", "/api", strip_prefix=True),
         backend("prefix.test", "/v1/a.b", strip_prefix=True),
+        Backend(Route("prefix.test", "/one", 9000, is_exact_path=True, options=STRIPPED), "127.0.0.1"),
+        backend("cors.test", basic_auth="users", cors_preflight=True),
+        backend("cors.test", "/denied", basic_auth="users", cors_preflight=True, allow=("192.0.2.0/24",)),
+        backend("cors.test", "/strict", basic_auth="users"),
+        *(Backend(route, "127.0.0.1") for route in with_inherited_options(INHERITING)),
         backend("gzip.test", compress=True),
         backend("upload.test", max_body_bytes=LARGE_LIMIT, websocket_timeout_seconds=0.1),
         backend("headers.test", response_headers=LARGEST_HEADERS, hsts_seconds=60, compress=True),
@@ -153,6 +173,58 @@ def test_the_prefix_is_removed_and_reported(proxy: LoopbackProxy, path: str, tar
     response, _ = request(proxy, "prefix.test", path, X_Forwarded_Prefix="/forged")
     assert (response.headers["x-target"], response.headers["x-prefix"]) == (target, prefix)
     assert f"x-target: {target}\n" in proxy.curl("prefix.test", "--path-as-is", path=path).stdout
+
+
+@pytest.mark.parametrize(
+    ("path", "location"),
+    [("/api", "/api/"), ("/api?a=/b", "/api/?a=/b"), ("/v1/a.b", "/v1/a.b/"), ("/api/", None), ("/one", None)],
+)
+def test_a_browser_is_redirected_below_a_stripped_prefix(proxy: LoopbackProxy, path: str, location: str | None):
+    response, _ = request(proxy, "prefix.test", path, Accept="text/html,application/xhtml+xml,*/*;q=0.8")
+    assert (response.status, response.headers["Location"]) == (302 if location else 200, location)
+    assert request(proxy, "prefix.test", path, b"form", Accept="text/html")[0].status == 200
+
+
+@pytest.mark.parametrize(
+    ("host", "path", "status", "has_headers"),
+    [
+        ("staff.test", "/reports", 401, True),
+        ("staff.test", "/health", 200, False),
+        ("lan.test", "/reports", 403, False),
+        ("gone.test", "/reports", 403, False),
+    ],
+)
+def test_a_path_inherits_or_is_closed(proxy: LoopbackProxy, host: str, path: str, status: int, has_headers: bool):
+    response, _ = request(proxy, host, path)
+    assert response.status == status
+    assert [name in response.headers for name in ("Strict-Transport-Security", "X-Frame-Options")] == [has_headers] * 2
+
+
+@pytest.mark.parametrize("protocol", ["--http1.1", "--http2"])
+def test_a_preflight_gets_the_cors_headers_and_nothing_else(proxy: LoopbackProxy, protocol: str):
+    path = "/?access-control-allow-origin=https://app.test&access-control-allow-methods=GET,PUT"
+    status, *lines = proxy.curl("cors.test", protocol, *PREFLIGHT, path=path).stdout.strip().splitlines()
+    assert status.split()[1] == "204"
+    assert set(lines) - {"content-length: 0"} == {
+        "access-control-allow-origin: https://app.test",
+        "access-control-allow-methods: GET,PUT",
+    }
+
+
+@pytest.mark.parametrize(
+    ("path", "options", "status"),
+    [
+        ("/strict", PREFLIGHT, 401),
+        ("/%73trict", PREFLIGHT, 400),
+        ("/denied", PREFLIGHT, 403),
+        ("/", PREFLIGHT[:2], 401),
+        ("/", PREFLIGHT[1:], 401),
+        ("/", (*PREFLIGHT, "-dform"), 401),
+        ("/", (*PREFLIGHT, "-uann:wrong"), 401),
+    ],
+)
+def test_only_a_preflight_passes_without_the_password(proxy: LoopbackProxy, path: str, options: tuple, status: int):
+    assert proxy.curl("cors.test", *options, path=path).stdout.split()[1] == str(status)
 
 
 @pytest.mark.parametrize(
