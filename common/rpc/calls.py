@@ -1,13 +1,14 @@
 """A gRPC channel wrapper that raises each failed call as a `SwarmError`, never as a silent cancellation.
 
-Unary calls, which are nearly all calls, bypass gRPC's interceptors. Those cost a task and about 40 µs of CPU per call,
-a tenth of the client's total.
+It does not use gRPC's interceptors. Those cost a task and about 40 µs of CPU per call, and put each stream in a
+reference cycle, which keeps it open after its reader has left.
 """
 
 import asyncio
 import enum
-from collections.abc import AsyncIterator, Callable, Generator, Iterator, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Generator, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 from weakref import WeakSet
 
@@ -20,6 +21,8 @@ from pyswarm.common.rpc.tls_reasons import HUNG_UP, tls_reason
 from pyswarm.proto.codec.errors import from_status
 from pyswarm.proto.errors import SwarmError, Unreachable
 from pyswarm.proto.legacy_imports import serve_old_names
+
+_EOF = grpc.aio.EOF  # type: ignore[attr-defined]  # the stubs lack it
 
 _NEVER_CONNECTED = "failed to connect to all addresses"
 """The start of gRPC core's error for a call that never had a connection (`pick_first.cc`)."""
@@ -138,7 +141,7 @@ class _ErrorTranslator:
         self.in_flight = in_flight
 
     @contextmanager
-    def translated_errors(self, cancel_count: int = 0) -> Iterator[None]:
+    def translated_errors(self, cancel_count: int) -> Iterator[None]:
         """`cancel_count` is the `cancelling()` count of the caller's task before it began to wait."""
         try:
             yield
@@ -161,77 +164,98 @@ class _UnaryCall:
         self._translator = translator
 
     def __await__(self) -> Generator[Any, None, Any]:
-        caller = asyncio.current_task()
-        cancel_count = caller.cancelling() if caller is not None else 0
-        with self._translator.in_flight.entered(self._call), self._translator.translated_errors(cancel_count):
+        with self._translator.in_flight.entered(self._call), self._translator.translated_errors(_cancel_count()):
             return (yield from self._call.__await__())
 
     def cancel(self) -> bool:
         return bool(self._call.cancel())
 
 
-class _StreamedResponse(_ErrorTranslator):
-    def _responses(self, call: Any) -> AsyncIterator[Any]:
-        self.in_flight.unreleased.add(call)
-        return self._translated(call)
+class _StreamingCall:
+    """A call that streams in either direction. It is cancelled as soon as nothing refers to it.
 
-    async def _translated(self, call: Any) -> AsyncIterator[Any]:
-        try:
-            with self.translated_errors():
-                async for response in call:
-                    yield response
-        finally:
-            call.cancel()
+    So `async for message in stub.Method(request)` ends the call however the loop is left. That relies on reference
+    counting: neither gRPC's call nor a generator may refer back to this object.
+    """
 
+    def __init__(self, call: Any, translator: _ErrorTranslator) -> None:
+        self._call = call
+        self._translator = translator
+        translator.in_flight.unreleased.add(call)
 
-class _UnaryStream(_StreamedResponse, grpc.aio.UnaryStreamClientInterceptor):  # type: ignore[type-arg]
-    async def intercept_unary_stream(self, continuation: Any, details: Any, request: Any) -> Any:
-        return self._responses(await continuation(details, request))
-
-
-class _StreamStream(_StreamedResponse, grpc.aio.StreamStreamClientInterceptor):  # type: ignore[type-arg]
-    async def intercept_stream_stream(self, continuation: Any, details: Any, requests: Any) -> Any:
-        call = await continuation(details, requests)
-        preserve_status(call)
-        return self._responses(call)
-
-
-class _CompletedCall:
-    """A finished call. gRPC wraps a bare response like this for unary requests, but not for streamed ones."""
-
-    def __init__(self, response: Any) -> None:
-        self._response = response
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._call, name)
 
     def __await__(self) -> Generator[Any, None, Any]:
-        yield from ()
-        return self._response
+        try:
+            return (yield from _UnaryCall(self._call, self._translator).__await__())
+        finally:
+            self.cancel()
+
+    def __aiter__(self) -> "_StreamingCall":
+        return self
+
+    async def __anext__(self) -> Any:
+        if (response := await self.read()) is _EOF:
+            raise StopAsyncIteration
+        return response
+
+    async def read(self) -> Any:
+        with self._translator.translated_errors(_cancel_count()):
+            return await self._call.read()
+
+    async def write(self, request: Any) -> None:
+        with self._translator.translated_errors(_cancel_count()):
+            await self._call.write(request)
 
     def cancel(self) -> bool:
-        return False
+        """End the call, and free what it has received but not delivered."""
+        was_running = not self._call.done()
+        release_call(self._call)
+        return was_running
 
-    def cancelled(self) -> bool:
-        return False
+    async def aclose(self) -> None:
+        self.cancel()
 
-    def done(self) -> bool:
-        return True
+    def __del__(self) -> None:
+        self.cancel()
 
 
-class _StreamUnary(_ErrorTranslator, grpc.aio.StreamUnaryClientInterceptor):  # type: ignore[type-arg]
-    async def intercept_stream_unary(self, continuation: Any, details: Any, requests: Any) -> Any:
-        call = await continuation(details, requests)
-        preserve_status(call)
-        with self.in_flight.entered(call), self.translated_errors():
-            return _CompletedCall(await call)
+def _cancel_count() -> int:
+    caller = asyncio.current_task()
+    return caller.cancelling() if caller is not None else 0
+
+
+def _start_with_requests(start_call: Callable[..., Any], request_iterator: Any = None, **options: Any) -> Any:
+    """Start a call whose requests are read only while it lasts.
+
+    gRPC reads them in a task of its own. If the server ends the call, that task would wait for the next one for ever.
+    """
+
+    async def until_call_ends() -> AsyncIterator[Any]:
+        sender = asyncio.current_task()
+        assert sender is not None
+        call.add_done_callback(lambda _: sender.cancel())
+        try:
+            async for request in request_iterator:
+                yield request
+        except asyncio.CancelledError:
+            # gRPC would format the traceback for a debug message, which takes a millisecond.
+            if not call.done():
+                raise
+
+    is_async = isinstance(request_iterator, AsyncIterable)
+    call = start_call(until_call_ends() if is_async else request_iterator, **options)
+    preserve_status(call)
+    return call
 
 
 class SwarmChannel(grpc.aio.Channel):
     """A gRPC channel whose calls raise SwarmErrors."""
 
-    def __init__(
-        self, open_channel: Callable[[Sequence[Any]], grpc.aio.Channel], address: str, calls: InFlightCalls
-    ) -> None:
-        """`open_channel` is called with the interceptors. `address` appears in error messages."""
-        self._channel = open_channel([kind(address, calls) for kind in (_UnaryStream, _StreamUnary, _StreamStream)])
+    def __init__(self, channel: grpc.aio.Channel, address: str, calls: InFlightCalls) -> None:
+        """`address` appears in error messages."""
+        self._channel = channel
         self._translator = _ErrorTranslator(address, calls)
 
     def unary_unary(self, *method: Any, **kwargs: Any) -> Any:
@@ -244,13 +268,16 @@ class SwarmChannel(grpc.aio.Channel):
         return call
 
     def unary_stream(self, *method: Any, **kwargs: Any) -> Any:
-        return self._channel.unary_stream(*method, **kwargs)
+        return self._streaming(self._channel.unary_stream(*method, **kwargs))
 
     def stream_unary(self, *method: Any, **kwargs: Any) -> Any:
-        return self._channel.stream_unary(*method, **kwargs)
+        return self._streaming(partial(_start_with_requests, self._channel.stream_unary(*method, **kwargs)))
 
     def stream_stream(self, *method: Any, **kwargs: Any) -> Any:
-        return self._channel.stream_stream(*method, **kwargs)
+        return self._streaming(partial(_start_with_requests, self._channel.stream_stream(*method, **kwargs)))
+
+    def _streaming(self, start_call: Callable[..., Any]) -> Callable[..., _StreamingCall]:
+        return lambda *request, **options: _StreamingCall(start_call(*request, **options), self._translator)
 
     async def __aenter__(self) -> "SwarmChannel":
         return self

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -58,8 +57,7 @@ def _open(
     label: str = "",
 ) -> grpc.aio.Channel:
     options = _options(connect_seconds, ("grpc.ssl_target_name_override", name), *extra)
-    open_secure = partial(grpc.aio.secure_channel, address, credentials, options, None)
-    return SwarmChannel(open_secure, label or address, in_flight)
+    return SwarmChannel(grpc.aio.secure_channel(address, credentials, options), label or address, in_flight)
 
 
 def open_channel(
@@ -81,7 +79,7 @@ def open_unix_channel(path: str | Path, *extra: tuple[str, Any]) -> grpc.aio.Cha
     """Open a channel to a daemon's unix socket. Calls raise SwarmErrors; close it when done."""
     # gRPC would send the socket's path as the authority, which its own parser refuses for some paths.
     options = _options(CONNECT_SECONDS, ("grpc.default_authority", "localhost"), *extra)
-    return SwarmChannel(partial(grpc.aio.insecure_channel, f"unix:{path}", options, None), str(path), InFlightCalls())
+    return SwarmChannel(grpc.aio.insecure_channel(f"unix:{path}", options), str(path), InFlightCalls())
 
 
 class ManagerPool:

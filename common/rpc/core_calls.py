@@ -19,10 +19,10 @@ def preserve_status(call: Any) -> None:
 
 
 def release_call(call: Any) -> None:
-    """End a call whose channel is closed, and release its core object.
+    """End a call and release its core object, which holds unread messages and is otherwise in a reference cycle.
 
-    The core keeps reconnecting for a closed channel while any of its calls exist (grpcio 1.85), and a call lives as
-    long as the traceback of its error. An agent that had failed for a while would dial for all its past attempts at
+    The core also keeps reconnecting for a closed channel while any of its calls exist (grpcio 1.85), and a call lives
+    as long as the traceback of its error. An agent that had failed for a while would dial for all its past attempts at
     once, and keep a slow manager from ever completing a handshake.
     """
     call.cancel()

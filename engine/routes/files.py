@@ -2,7 +2,8 @@
 
 import base64
 import stat
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
+from functools import partial
 
 from pyswarm.engine.docker_json.file_stat import stat_json
 from pyswarm.engine.http.request import Request
@@ -26,14 +27,15 @@ async def read(request: Request) -> Response:
     container = await find_container(request.node, request.name)
     file = _file(request, container)
     headers = _stat_header(request, await _stat(request, file))
-    return Streamed(_tar(request, container, request.node.runtime.ReadFiles(file), "archive-path"), TAR, headers)
+    read_files = partial(request.node.runtime.ReadFiles, file)
+    return Streamed(_tar(request, container, read_files, "archive-path"), TAR, headers)
 
 
 @routes.on("GET", "/containers/{name}/export")
 async def export(request: Request) -> Response:
     container = await find_container(request.node, request.name)
-    chunks = request.node.builder.ExportContainer(pb.ContainerId(id=container.id))
-    return Streamed(_tar(request, container, chunks, "export"), TAR)
+    export_files = partial(request.node.builder.ExportContainer, pb.ContainerId(id=container.id))
+    return Streamed(_tar(request, container, export_files, "export"), TAR)
 
 
 @routes.on("PUT", "/containers/{name}/archive", precondition=403)
@@ -78,8 +80,8 @@ def _stat_header(request: Request, file_stat: pb.FileStat) -> dict[str, str]:
 
 
 async def _tar(
-    request: Request, container: pb.Container, chunks: AsyncIterable[pb.ArchiveChunk], event: str
+    request: Request, container: pb.Container, start_call: Callable[[], AsyncIterable[pb.ArchiveChunk]], event: str
 ) -> AsyncGenerator[bytes, None]:
-    async for chunk in chunks:
+    async for chunk in start_call():
         yield chunk.data
     await emit_event(request.node, container, event)

@@ -16,7 +16,7 @@ class ProcessCall:
     """A streaming call to a container's process. The caller must always close it."""
 
     def __init__(self, method: Callable[[AsyncIterator[pb.ExecInput]], Any], first: pb.ExecInput) -> None:
-        self._inputs: asyncio.Queue[pb.ExecInput | None] = asyncio.Queue(_QUEUE_SIZE)
+        self._inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue(_QUEUE_SIZE)
         self._inputs.put_nowait(first)
         self._is_closed = False
         self._call = method(self._requests())
@@ -51,11 +51,9 @@ class ProcessCall:
     def close(self) -> None:
         self._is_closed = True
         self._call.cancel()
-        # When the server ends the call, gRPC leaks the task that waits for more input.
         while not self._inputs.empty():
-            self._inputs.get_nowait()
-        self._inputs.put_nowait(None)
+            self._inputs.get_nowait()  # unblocks a sender
 
     async def _requests(self) -> AsyncIterator[pb.ExecInput]:
-        while (message := await self._inputs.get()) is not None:
-            yield message
+        while True:
+            yield await self._inputs.get()

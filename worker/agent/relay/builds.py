@@ -69,7 +69,7 @@ class ImageOperations:
         self._metadata = ((STREAM_ID_KEY, stream_id),)
         self._worker_socket = worker_socket
         self._fetch_image = fetch_image
-        self._replies: asyncio.Queue[build_pb2.SessionReply | None] = asyncio.Queue(_QUEUED_REPLIES_MAX)
+        self._replies: asyncio.Queue[build_pb2.SessionReply] = asyncio.Queue(_QUEUED_REPLIES_MAX)
         self._client_queries: set[int] = set()
 
     async def build(self, build: pb.RemoteBuild, inputs: Inputs, outbox: Outbox) -> None:
@@ -116,7 +116,6 @@ class ImageOperations:
         self, request: build_pb2.BuildRequest, inputs: Inputs, outbox: Outbox, cleanup: AsyncExitStack
     ) -> build_pb2.BuildResult:
         call = build_pb2_grpc.BuilderStub(self._runtime).BuildImage(self._builder_inputs(request))
-        cleanup.callback(self._end_builder_inputs)
         cleanup.callback(call.cancel)
         result = None
         async with asyncio.TaskGroup() as group:
@@ -138,14 +137,8 @@ class ImageOperations:
 
     async def _builder_inputs(self, request: build_pb2.BuildRequest) -> AsyncIterator[build_pb2.BuildInput]:
         yield build_pb2.BuildInput(request=request)
-        while (reply := await self._replies.get()) is not None:
-            yield build_pb2.BuildInput(answer=reply)
-
-    def _end_builder_inputs(self) -> None:
-        """If the call has ended by itself, gRPC's task for its requests still waits for the next one."""
-        while not self._replies.empty():
-            self._replies.get_nowait()
-        self._replies.put_nowait(None)
+        while True:
+            yield build_pb2.BuildInput(answer=await self._replies.get())
 
     async def _pass_client_replies(self, inputs: Inputs) -> None:
         async for message in inputs:

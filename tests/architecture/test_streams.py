@@ -1,0 +1,56 @@
+"""No daemon can leave a stream open by leaving a loop.
+
+A call on one of `common/rpc`'s channels ends when its last reference is dropped. A loop drops its reference however it
+is left. A variable does not, if the traceback of an exception keeps its frame.
+"""
+
+import ast
+from collections.abc import Iterator
+
+import pytest
+from lib.source import calls, dotted, nodes_of, product_files
+from lib.streaming_methods import streaming_methods
+
+DAEMONS = [file for file in product_files() if file.parts[0] in ("engine", "manager", "worker", "agent_runtime")]
+
+
+def test_channels_are_opened_in_one_place() -> None:
+    opening = {
+        str(file)
+        for file in product_files()
+        for name, _ in calls(file)
+        if name.rpartition(".")[2] in ("insecure_channel", "secure_channel")
+    }
+    # The channel to a BuildKit client lasts only as long as that client's session.
+    assert opening == {"common/rpc/client.py", "engine/buildkit/grpc_bridge.py"}
+
+
+def uncancelled_streams(nodes: tuple[ast.AST, ...]) -> Iterator[int]:
+    """Yield the lines that store a stream in a variable whose `cancel` the module never uses."""
+    streaming = {method.name for method in streaming_methods().values() if method.server_streaming}
+    cancelled = {dotted(node.value) for node in nodes if isinstance(node, ast.Attribute) and node.attr == "cancel"}
+    for node in nodes:
+        if not isinstance(node, ast.Assign | ast.AnnAssign) or not isinstance(value := node.value, ast.Call):
+            continue
+        if dotted(value.func) == "aiter" and isinstance(value.args[0], ast.Call):
+            value = value.args[0]
+        target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+        if isinstance(value.func, ast.Attribute) and value.func.attr in streaming and dotted(target) not in cancelled:
+            yield node.lineno
+
+
+def test_a_stream_in_a_variable_is_cancelled() -> None:
+    assert [f"{file}:{line}" for file in DAEMONS for line in uncancelled_streams(nodes_of(file))] == []
+
+
+@pytest.mark.parametrize(
+    ("source", "lines"),
+    [
+        ("call = stub.ReadLogs(request)", [1]),
+        ("records = aiter(Stub(channel).ReadLogs(request))", [1]),
+        ("call = stub.ReadLogs(request)\nstack.callback(call.cancel)", []),
+        ("version = stub.GetVersion(request)", []),
+    ],
+)
+def test_the_check_finds_a_stream_that_is_not_cancelled(source: str, lines: list[int]) -> None:
+    assert list(uncancelled_streams(tuple(ast.walk(ast.parse(source))))) == lines
