@@ -18,8 +18,8 @@ import uvloop
 
 from pyswarm.agent_runtime.builder.servicer import BuilderService
 from pyswarm.agent_runtime.components import RuntimeComponents, assemble
+from pyswarm.agent_runtime.disk.collector import ImageGcMonitor
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
-from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities

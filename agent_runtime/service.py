@@ -14,8 +14,8 @@ from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
 from pyswarm.agent_runtime.container.logs.records import log_records
 from pyswarm.agent_runtime.container.mounts.written_files import written_files
 from pyswarm.agent_runtime.container.stats.collector import StatsCollector
-from pyswarm.agent_runtime.disk import Disk
-from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
+from pyswarm.agent_runtime.disk.collector import ImageGcMonitor
+from pyswarm.agent_runtime.disk.usage import Disk
 from pyswarm.agent_runtime.image.in_use import ImageInUse, used_by
 from pyswarm.agent_runtime.kernel.cgroups.custom import missing_features
 from pyswarm.agent_runtime.node_volumes import NodeVolumes

@@ -25,7 +25,7 @@ from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, confined
 from pyswarm.agent_runtime.builder.session import BuildSession, StepFailed, StepProgress
 from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.image.content import disk_error
-from pyswarm.agent_runtime.image.gc.holds import Stack
+from pyswarm.agent_runtime.image.layer_holds import Stack
 from pyswarm.agent_runtime.image.manifest import chain_ids, this_architecture
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore

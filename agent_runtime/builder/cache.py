@@ -10,7 +10,7 @@ from itertools import starmap
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.builder.directories import ID_LENGTH, BuildDirectories
-from pyswarm.agent_runtime.builder.plan.eviction import STEP, Record, select_for_gc, select_for_prune
+from pyswarm.agent_runtime.builder.plan.pruning import STEP, Record, select_for_gc, select_for_prune
 from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.agent_runtime.image.writer import ImageWriter
 from pyswarm.agent_runtime.threads import run_to_completion

@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.builder.plan.cache_keys import digest, key_of
 from pyswarm.agent_runtime.builder.plan.steps import Action, Copy, Run
 from pyswarm.agent_runtime.builder.run_step import Runner, bind_digests, binds_of
 from pyswarm.agent_runtime.builder.session import StepProgress
-from pyswarm.agent_runtime.image.gc.holds import CachedStep, Stack
+from pyswarm.agent_runtime.image.layer_holds import CachedStep, Stack
 from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.agent_runtime.image.writer import Hold
 from pyswarm.agent_runtime.threads import run_to_completion

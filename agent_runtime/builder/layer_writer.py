@@ -11,7 +11,7 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.builder.files.trees import Tree, link_tree, opened
 from pyswarm.agent_runtime.image.archive.save import rechunked
-from pyswarm.agent_runtime.image.gc.holds import Stack
+from pyswarm.agent_runtime.image.layer_holds import Stack
 from pyswarm.agent_runtime.image.layers.overlay_diff import changes
 from pyswarm.agent_runtime.image.layers.pack_layer import TarChunk, packed
 from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer, diff_id_of

@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.builder.plan.steps import Run
 from pyswarm.agent_runtime.builder.run_mounts import RunMounts
 from pyswarm.agent_runtime.builder.session import StepFailed, StepProgress
 from pyswarm.agent_runtime.container.prepare import BuildStepExtras
-from pyswarm.agent_runtime.image.gc.holds import Stack
+from pyswarm.agent_runtime.image.layer_holds import Stack
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.spec import HOST_GATEWAY

@@ -23,8 +23,8 @@ from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
 from pyswarm.agent_runtime.image.downloads import ActiveDownloads, Progress, SharedProgress
 from pyswarm.agent_runtime.image.exchange import Exchange
-from pyswarm.agent_runtime.image.gc.holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.in_use import ImageInUse
+from pyswarm.agent_runtime.image.layer_holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings

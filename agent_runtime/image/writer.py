@@ -14,7 +14,7 @@ import msgspec
 from pyswarm.agent_runtime.image.archive.layout import LAYER_TYPE, manifest_of
 from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
-from pyswarm.agent_runtime.image.gc.holds import LayerHolds, Stack
+from pyswarm.agent_runtime.image.layer_holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import Descriptor, chain_ids, digest_of, read_manifest
 from pyswarm.agent_runtime.threads import run_to_completion

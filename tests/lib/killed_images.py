@@ -16,8 +16,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from pyswarm.agent_runtime.image.gc.collector import ImageCollector
-from pyswarm.agent_runtime.image.gc.policy import DiskUsage
+from pyswarm.agent_runtime.disk.images import ImageCollector
+from pyswarm.agent_runtime.disk.policy import DiskUsage
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import SystemClock
 

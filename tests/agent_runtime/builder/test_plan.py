@@ -11,7 +11,7 @@ from lib.complexity.growth import GROWTH_MAX, growth
 from lib.examples import examples
 
 from pyswarm.agent_runtime.builder.plan.cache_keys import key_of
-from pyswarm.agent_runtime.builder.plan.eviction import STEP, Record, select_for_gc, select_for_prune
+from pyswarm.agent_runtime.builder.plan.pruning import STEP, Record, select_for_gc, select_for_prune
 from pyswarm.agent_runtime.builder.plan.stages import plan
 from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Options, Plan, Step
 from pyswarm.common.dockerfile.flags import Platform

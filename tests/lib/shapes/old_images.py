@@ -2,7 +2,7 @@
 
 from lib.shapes.parts import NOW, Work, shape
 
-from pyswarm.agent_runtime.image.gc.policy import Candidate, eviction_order, select_evictions
+from pyswarm.agent_runtime.disk.policy import Candidate, eviction_order, select_evictions
 
 
 @shape(eviction_order, "many images on one base, every third of them needed")

@@ -7,8 +7,8 @@ import asyncio
 import os
 
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.image.gc.collector import ImageCollector
-from pyswarm.agent_runtime.image.gc.policy import DiskUsage, bytes_to_free
+from pyswarm.agent_runtime.disk.images import ImageCollector
+from pyswarm.agent_runtime.disk.policy import DiskUsage, bytes_to_free
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger

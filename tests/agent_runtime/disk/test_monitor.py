@@ -10,7 +10,7 @@ from lib.images.faulty_registry import faulty_registry
 from lib.images.oci_images import entry, layer_tar, make_image
 
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.image.gc import monitor
+from pyswarm.agent_runtime.disk import collector as monitor
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.paths import NodePaths
 

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from lib.images.faulty_registry import faulty_registry
 from lib.images.oci_images import MadeImage, entry, layer_tar, make_image, oci_layout
 
-from pyswarm.agent_runtime.image.gc.collector import ImageCollector
-from pyswarm.agent_runtime.image.gc.policy import Candidate, DiskUsage, bytes_to_free, eviction_order, select_evictions
+from pyswarm.agent_runtime.disk.images import ImageCollector
+from pyswarm.agent_runtime.disk.policy import Candidate, DiskUsage, bytes_to_free, eviction_order, select_evictions
 from pyswarm.agent_runtime.image.registry.retries import Retries
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.node.kept_images import write_kept_images

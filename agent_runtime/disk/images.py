@@ -5,8 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
-from pyswarm.agent_runtime.image.catalogue import Catalogue
-from pyswarm.agent_runtime.image.gc.policy import (
+from pyswarm.agent_runtime.disk.policy import (
     Candidate,
     DiskUsage,
     bytes_to_free,
@@ -14,6 +13,7 @@ from pyswarm.agent_runtime.image.gc.policy import (
     retention_reason,
     select_evictions,
 )
+from pyswarm.agent_runtime.image.catalogue import Catalogue
 from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.threads import run_to_completion
